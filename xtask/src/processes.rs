@@ -1,4 +1,7 @@
 //! Runs commands with a timeout, and kills the processes that a test run has leaked.
+//!
+//! All tests share one process group. If a process leaves it while its child stays, the test must
+//! start both in a new group. Otherwise its exit can make the kernel wake every frozen server.
 
 use leasehold_testkit::terminal;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};

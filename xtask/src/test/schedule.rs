@@ -1,4 +1,7 @@
 //! Runs test groups concurrently, up to a limit.
+//!
+//! A better schedule would gain little: the CPU time is spread over unoptimized Rust, the servers
+//! and the clients' runtimes.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc;

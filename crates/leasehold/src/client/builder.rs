@@ -76,7 +76,8 @@ impl ClientBuilder {
     /// Sets a PostgreSQL or MySQL database that serves locks while Redis is down. **The database
     /// must always be up: Redis makes locks faster, not more available.**
     ///
-    /// All clients must use the same two stores. Default: no fallback. `docs/stores/fallback.md`
+    /// All clients must use the same two stores. Default: no fallback.
+    /// The [manual](https://github.com/OWNER/leasehold/blob/main/docs/stores/fallback.md)
     /// describes each kind of outage.
     ///
     /// # Guarantees

@@ -238,7 +238,10 @@ pub(crate) fn cannot_arbitrate(engine: &'static str) -> EngineFuture<AccessReply
     )))
 }
 
-/// The features and limits of an engine. `docs/internals/stored-formats.md` lists them by store.
+/// The features and limits of an engine.
+///
+/// The [manual](https://github.com/OWNER/leasehold/blob/main/docs/internals/stored-formats.md)
+/// lists them by store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Capabilities {

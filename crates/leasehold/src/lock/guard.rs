@@ -27,17 +27,19 @@ use tokio_util::sync::CancellationToken;
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), leasehold::Error> {
-/// # async fn charge(fence: i64) -> Result<(), leasehold::Error> { let _ = fence; Ok(()) }
+/// # async fn fetch_price() -> Result<u32, leasehold::Error> { Ok(1) }
+/// # async fn charge(_price: u32, _token: i64) -> Result<(), leasehold::Error> { Ok(()) }
 /// use std::time::Duration;
 ///
 /// let client = leasehold::Client::connect("memory:").await?; // or redis://localhost
 /// let guard = client.mutex("order:123:pay")?.acquire().await?;
 ///
-/// // Cancels the work if the lock is lost. The first `?` is the loss, the second the work's error.
-/// guard.run(charge(guard.token().as_i64())).await??;
+/// // Cancels the read if the lock is lost. The first `?` is the loss, the second the read's error.
+/// let price = guard.run(fetch_price()).await??;
 ///
-/// // Or check before each step that two processes must not do at once.
+/// // Never cancel a payment or a commit. Check before it, and pass the fencing token on.
 /// guard.check(Duration::from_secs(1))?;
+/// charge(price, guard.token().as_i64()).await?;
 ///
 /// guard.release().await?; // or drop it
 /// # Ok(())
@@ -245,7 +247,8 @@ impl Guard {
     /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) unless the store is an SQL
     /// database.
     ///
-    /// `docs/clients/rust.md` has examples for PostgreSQL, MySQL and SQLite.
+    /// The [manual](https://github.com/OWNER/leasehold/blob/main/docs/clients/rust.md)
+    /// has examples for PostgreSQL, MySQL and SQLite.
     pub fn transaction_check(&self) -> Result<TransactionCheck, Error> {
         let engine = self.hold.driver().engine();
         let Some(sql) = engine.transaction_check() else {

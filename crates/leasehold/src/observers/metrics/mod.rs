@@ -19,8 +19,9 @@ type GroupFn = dyn Fn(&ResourceName) -> SharedString + Send + Sync;
 
 /// Counts and times lock events with the `metrics` crate.
 ///
-/// All metric names begin with `leasehold_`; `docs/operations/telemetry.md` lists them. Every
-/// metric is registered at zero on the first event, so that alerts see the first loss as an
+/// All metric names begin with `leasehold_`, and the
+/// [manual](https://github.com/OWNER/leasehold/blob/main/docs/operations/telemetry.md) lists them.
+/// Every metric is registered at zero on the first event, so that alerts see the first loss as an
 /// increase. Resource names are not labels, since each would add a series to every metric: use
 /// [`Metrics::by`] to group resources. Clients that share an observer are counted together.
 ///
