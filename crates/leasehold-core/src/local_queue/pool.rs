@@ -5,7 +5,7 @@
 //! that has then waited longest. It is never handed off, so several tasks can hold at once.
 //!
 //! Only a limited number of the claims wait in the store. The limit settles where a claim waits as
-//! long as a task does, so that the client gains no advantage over others, and suffers no loss.
+//! long as a task does, so that other clients' waiters can still reach the front in time.
 
 use super::{LocalQueue, QueueEvent, QueueOptions, Ticket};
 use crate::claim::ClaimId;
@@ -67,16 +67,6 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             .is_some_and(|pool| pool.waiting.len() < self.waiters.len())
     }
 
-    /// Allows the pool another claim if it needs one. Call it when a task outside the pool gets
-    /// the lock, which shows that the store's queue is short enough.
-    pub fn grow_pool(&mut self) {
-        if let Some(pool) = &mut self.pool
-            && pool.limit < self.waiters.len()
-        {
-            pool.limit += 1;
-        }
-    }
-
     pub(super) fn grant_from_pool(&mut self, claim: ClaimId, token: Token) {
         let Some(pool) = &mut self.pool else { return };
         let Some(granted) = pool.remove(claim) else {
@@ -86,8 +76,8 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         let has_outlived_its_tasks = self.waiters.first_ticket() > Some(granted.newest_task);
         if has_outlived_its_tasks {
             pool.limit = (pool.limit - 1).max(1);
-        } else {
-            self.grow_pool();
+        } else if pool.limit < self.waiters.len() {
+            pool.limit += 1;
         }
 
         let task = self.waiters.pop().expect("each waiting claim has a task");

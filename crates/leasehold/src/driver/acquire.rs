@@ -6,7 +6,6 @@
 //! its hold, or the failure, through a oneshot channel.
 
 use super::hold::{ActiveHold, HoldState, to_release_result};
-use super::overload::SemaphoreWait;
 use super::queue::{AcquireResult, LockQueue, QueueMode};
 use super::{Driver, ResumedHold, shutdown_error};
 use crate::error::Error;
@@ -123,12 +122,12 @@ impl Driver {
         let may_share = mode == QueueMode::Wait && lock.use_local_queue;
         let shared_queue = || lock.queue.get_or_init(|| self.shared_queue(lock));
 
-        let mut semaphore_wait = None;
-        if may_share && lock.is_semaphore() {
-            semaphore_wait = Some(SemaphoreWait::begin(self, shared_queue()));
-        }
-        let is_shared = match &semaphore_wait {
-            Some(wait) => wait.is_pooled(),
+        let semaphore_timeout = match limit {
+            WaitLimit::For(timeout) if may_share && lock.is_semaphore() => Some(timeout),
+            _ => None,
+        };
+        let is_shared = match semaphore_timeout {
+            Some(timeout) => self.should_pool(shared_queue(), timeout),
             None => may_share && lock.permits == PermitRequest::MUTEX,
         };
         let queue = if is_shared {
@@ -144,8 +143,8 @@ impl Driver {
         }
 
         let result = pending.wait().await;
-        if let Some(wait) = semaphore_wait {
-            wait.end(result.is_ok());
+        if let Some(timeout) = semaphore_timeout {
+            self.record_wait(shared_queue(), timeout, &result);
         }
 
         match result {

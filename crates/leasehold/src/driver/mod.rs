@@ -17,6 +17,7 @@ mod observers;
 mod overload;
 mod queue;
 mod renew;
+mod reports;
 mod resume;
 mod retries;
 mod slots;
@@ -271,7 +272,11 @@ impl Driver {
 
                 self.step(&queue, |step| step.handle_reply(claim, number, reply));
             }
-            Event::Granted(grant) => self.handle_input(grant.claim, Input::Granted(grant)),
+            Event::Granted(grant) => {
+                if let Some(queue) = self.queue_of(grant.claim) {
+                    self.step(&queue, |step| step.handle_pushed_grant(grant));
+                }
+            }
             Event::AskAgain(claim) => self.retry(claim),
             Event::Revoked(claim) => self.handle_input(claim, Input::Revoked),
             Event::ServerFailed(claim, server) => {

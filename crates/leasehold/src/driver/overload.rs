@@ -1,86 +1,85 @@
-//! Notices that a semaphore is overloaded, so that its waiters move to a pool of claims.
+//! Notices that a semaphore's grants reach waiters that have left, and moves new ones to a pool.
 //!
 //! Otherwise each acquire has its own claim, which keeps the exact arrival order between clients.
 
 use super::Driver;
-use super::queue::LockQueue;
-use leasehold_core::Instant;
+use super::acquire::LockSpec;
+use super::queue::{AcquireResult, LockQueue};
+use crate::runtime::Unpoisoned;
+use leasehold_core::{Failed, Instant};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A semaphore is overloaded if its waiters in this client give up more often than this.
-const GIVE_UP_INTERVAL: Duration = Duration::from_millis(500);
+/// An overload starts when so many grants in a row have come too late for their tasks.
+const MAX_WASTED_GRANTS: u32 = 6;
 
-/// So many may give up at once.
-const MAX_BURST: u32 = 4;
+/// It ends when no waiter has timed out for so long.
+const RECOVERY_DELAY: Duration = Duration::from_secs(1);
 
-/// A leaky bucket of the waiters that have timed out or were cancelled.
 #[derive(Default)]
-pub(super) struct OverloadDetector {
-    waiters: usize,
-    drained_at: Option<Instant>,
+pub(super) struct Overload {
+    wasted_grants: u32,
+    ends_at: Option<Instant>,
+    /// The timeout of the last waiter that reached it during an overload.
+    timeout: Duration,
 }
 
-impl OverloadDetector {
-    fn is_overloaded(&self, now: Instant) -> bool {
-        self.drained_at > Some(now + GIVE_UP_INTERVAL * MAX_BURST)
+impl Overload {
+    fn is_active(&self, now: Instant) -> bool {
+        self.ends_at > Some(now)
     }
 
-    fn remove_waiter(&mut self, now: Instant, has_given_up: bool) {
-        self.waiters -= 1;
-
-        if self.waiters == 0 {
-            self.drained_at = None;
-        } else if has_given_up {
-            let drained_at = self.drained_at.unwrap_or(now).max(now) + GIVE_UP_INTERVAL;
-            self.drained_at = Some(drained_at.min(now + GIVE_UP_INTERVAL * MAX_BURST * 2));
+    fn on_timeout(&mut self, now: Instant, timeout: Duration) {
+        if self.wasted_grants >= MAX_WASTED_GRANTS || self.is_active(now) {
+            *self = Overload {
+                wasted_grants: 0,
+                ends_at: Some(now + RECOVERY_DELAY),
+                timeout,
+            };
         }
     }
 }
 
-/// One task's wait for a semaphore, which counts as given up unless it is marked as granted.
-pub(super) struct SemaphoreWait<'a> {
-    driver: &'a Arc<Driver>,
-    pool: &'a Arc<LockQueue>,
-    is_pooled: bool,
-    is_granted: bool,
-}
+impl Driver {
+    /// True if a new waiter joins the pool, and false if it makes its own claim.
+    pub(super) fn should_pool(
+        self: &Arc<Driver>,
+        pool: &Arc<LockQueue>,
+        timeout: Duration,
+    ) -> bool {
+        self.step(pool, |step| {
+            let overload = &step.state.overload;
 
-impl<'a> SemaphoreWait<'a> {
-    pub(super) fn begin(driver: &'a Arc<Driver>, pool: &'a Arc<LockQueue>) -> SemaphoreWait<'a> {
-        let is_pooled = driver.step(pool, |step| {
-            step.state.overload.waiters += 1;
-            // With a claim of its own, this task would overtake those that have none yet.
-            step.state.overload.is_overloaded(step.now) || step.state.machine.has_surplus()
-        });
-
-        SemaphoreWait {
-            driver,
-            pool,
-            is_pooled,
-            is_granted: false,
-        }
-    }
-
-    /// False if the task makes its own claim.
-    pub(super) fn is_pooled(&self) -> bool {
-        self.is_pooled
-    }
-
-    pub(super) fn end(mut self, is_granted: bool) {
-        self.is_granted = is_granted;
-    }
-}
-
-impl Drop for SemaphoreWait<'_> {
-    fn drop(&mut self) {
-        self.driver.step(self.pool, |step| {
-            step.state
-                .overload
-                .remove_waiter(step.now, !self.is_granted);
-            if self.is_granted && !self.is_pooled {
-                step.state.machine.grow_pool();
+            // A more patient waiter outlasts those ahead of it, so it needs no pool.
+            if timeout > overload.timeout * 3 / 2 {
+                return false;
             }
+            // With a claim of its own, this task would overtake those that have none yet.
+            overload.is_active(step.now) || step.state.machine.has_surplus()
+        })
+    }
+
+    /// Records how a wait for a semaphore has ended, inside or outside its pool.
+    pub(super) fn record_wait(
+        self: &Arc<Driver>,
+        pool: &Arc<LockQueue>,
+        timeout: Duration,
+        result: &AcquireResult,
+    ) {
+        self.step(pool, |step| match result {
+            Ok(_) => step.state.overload.wasted_grants = 0,
+            Err(Failed::Held(_)) => step.state.overload.on_timeout(step.now, timeout),
+            Err(_) => {}
         });
+    }
+
+    pub(super) fn record_wasted_grant(self: &Arc<Driver>, semaphore: &LockSpec) {
+        let pool = self.queues.locked().get(semaphore);
+        if let Some(pool) = pool {
+            self.step(&pool, |step| {
+                let overload = &mut step.state.overload;
+                overload.wasted_grants = overload.wasted_grants.saturating_add(1);
+            });
+        }
     }
 }

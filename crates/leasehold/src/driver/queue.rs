@@ -12,18 +12,18 @@
 
 use super::acquire::LockSpec;
 use super::hold::{self, ActiveHold, LossCallback};
-use super::overload::OverloadDetector;
+use super::overload::Overload;
 use super::slots::ClaimSlot;
 use super::timers::TimerKey;
 use super::{Driver, callbacks, deadlines, shutdown_error};
 use crate::engine::{DeferEvents, Operation, Reply, Request, map_error};
 use crate::error::Error;
-use crate::observers::observer::{EventKind, LockEvent};
+use crate::observers::observer::EventKind;
 use crate::outcome::{Failure, Released};
 use crate::runtime::Unpoisoned;
 use leasehold_core::{
-    ClaimId, Event, Failed, Input, Instant, LocalQueue, QueueEvent, QueueOptions, ReleaseMode,
-    ReqNo, Ticket, Verb,
+    ClaimId, ClaimReply, Event, Failed, Grant, Input, Instant, LocalQueue, QueueEvent,
+    QueueOptions, ReleaseMode, ReqNo, Ticket, Verb,
 };
 use smallvec::SmallVec;
 use std::sync::atomic::Ordering;
@@ -57,11 +57,11 @@ pub(super) struct QueueState {
     pub(super) claims: Vec<ClaimEntry>,
     /// The newest claim, even if it has finished. Observers get the events of an attempt under its
     /// id.
-    last_claim: Option<ClaimId>,
+    pub(super) last_claim: Option<ClaimId>,
     /// How many tasks wait for a slot, as far as the observers know.
     pub(super) tasks_without_slot: usize,
-    /// In the pool of a semaphore, this also counts the tasks that wait outside it.
-    pub(super) overload: OverloadDetector,
+    /// Only the pool of a semaphore uses this, also for the tasks that wait outside it.
+    pub(super) overload: Overload,
     /// The next tick on the driver thread, for all timers of the state machine.
     driver_timer: Option<TimerKey>,
     /// The next tick on the deadline thread, for the expiry of the lease.
@@ -70,10 +70,12 @@ pub(super) struct QueueState {
 
 pub(super) struct ClaimEntry {
     pub(super) id: ClaimId,
-    started_at: Instant,
+    pub(super) started_at: Instant,
     pub(super) slot: ClaimSlot,
+    /// True once the store has reported a grant, even if no task was left to take it.
+    was_granted: bool,
     /// The hold of the task that currently uses this claim.
-    hold: Option<Arc<ActiveHold>>,
+    pub(super) hold: Option<Arc<ActiveHold>>,
     /// When four fifths of that task's `max_hold` have elapsed; `None` once this was reported.
     near_max_hold: Option<Instant>,
     /// True once its release or withdrawal has started, and it is counted in
@@ -110,6 +112,8 @@ pub(super) struct DeferredEffects {
     tokens_to_cancel: Vec<CancellationToken>,
     /// Callbacks of holds that were not lost.
     callbacks_to_drop: Vec<LossCallback>,
+    /// The queue of a semaphore whose grant no task has taken.
+    wasted_grant: Option<Arc<LockQueue>>,
     /// The shards whose waiting claims this thread has to admit.
     pub(super) shards_to_admit: SmallVec<[u64; 1]>,
 }
@@ -150,7 +154,7 @@ impl LockQueue {
             claims: Vec::new(),
             last_claim: None,
             tasks_without_slot: 0,
-            overload: OverloadDetector::default(),
+            overload: Overload::default(),
             driver_timer: None,
             deadline_timer: None,
         };
@@ -215,6 +219,9 @@ impl DeferredEffects {
         // This comes first, since a panic in user code would otherwise leave the claims waiting.
         for shard in self.shards_to_admit {
             driver.admit_claims(shard);
+        }
+        if let Some(queue) = self.wasted_grant {
+            driver.record_wasted_grant(&queue.spec);
         }
 
         drop(self.callbacks_to_drop);
@@ -387,6 +394,7 @@ impl QueueStep<'_> {
             id,
             slot,
             started_at: now,
+            was_granted: false,
             hold: None,
             near_max_hold: None,
             is_ending: false,
@@ -469,6 +477,9 @@ impl QueueStep<'_> {
 
     pub(super) fn handle_reply(&mut self, claim: ClaimId, number: ReqNo, reply: Reply) {
         self.record_reply(claim, number, &reply);
+        if matches!(reply, Reply::Claim(Ok(ClaimReply::Granted(_)))) {
+            self.mark_granted(claim);
+        }
 
         let reply = map_error(reply, |error| {
             error.with_resource(&self.queue.spec.resource)
@@ -476,6 +487,24 @@ impl QueueStep<'_> {
         self.state
             .machine
             .handle(self.now, claim, Input::Reply(number, reply));
+    }
+
+    pub(super) fn handle_pushed_grant(&mut self, grant: Grant) {
+        self.mark_granted(grant.claim);
+        self.state
+            .machine
+            .handle(self.now, grant.claim, Input::Granted(grant));
+    }
+
+    fn mark_granted(&mut self, claim: ClaimId) {
+        if let Some(entry) = self
+            .state
+            .claims
+            .iter_mut()
+            .rfind(|entry| entry.id == claim)
+        {
+            entry.was_granted = true;
+        }
     }
 
     fn handle_event(&mut self, event: QueueEvent<WaitingTask, Error>) {
@@ -588,60 +617,14 @@ impl QueueStep<'_> {
             self.effects.callbacks_to_drop.append(&mut state.on_lost);
             drop(state);
             self.effects.changed_holds.push(hold);
+        } else if claim.was_granted && self.queue.spec.is_semaphore() {
+            self.effects.wasted_grant = Some(Arc::clone(self.queue));
         }
 
         if self.queue.spec.label.is_some() {
             self.driver.labels.remove(&self.queue.spec.resource, id);
         }
         self.driver.remove_claim(id, claim.is_ending);
-    }
-
-    pub(super) fn report_claim(&self, id: ClaimId, kind: EventKind) {
-        let Some(claim) = self.state.claims.iter().find(|claim| claim.id == id) else {
-            return;
-        };
-        match &claim.hold {
-            Some(hold) => self.report_hold(hold, kind),
-            None => self.report(id, self.now.since(claim.started_at), None, kind),
-        }
-    }
-
-    fn report_hold(&self, hold: &ActiveHold, kind: EventKind) {
-        if self.driver.observers.is_empty() {
-            return;
-        }
-
-        let prepared = hold.lock().prepare_report(kind, self.now);
-        if let Some((held_for, release_latency, kind)) = prepared {
-            self.report(hold.claim, held_for, release_latency, kind);
-        }
-    }
-
-    pub(super) fn report_attempt(&self, joined_at: Instant, kind: EventKind) {
-        if let Some(claim) = self.state.last_claim
-            && self.queue.mode != QueueMode::Probe
-        {
-            self.report(claim, self.now.since(joined_at), None, kind);
-        }
-    }
-
-    fn report(
-        &self,
-        claim: ClaimId,
-        elapsed: Duration,
-        release_latency: Option<Duration>,
-        kind: EventKind,
-    ) {
-        if !self.driver.observers.is_empty() {
-            let resource = self.queue.spec.resource.clone();
-            self.driver.observers.report(LockEvent {
-                resource,
-                claim,
-                after: elapsed,
-                took: release_latency,
-                what: kind,
-            });
-        }
     }
 
     /// Updates the deadline of each hold, counts the claims that are being released or withdrawn,

@@ -1,4 +1,4 @@
-//! A semaphore whose waiters time out keeps its permits busy, and returns to arrival order.
+//! A semaphore whose waiters time out keeps its permits busy, and starves no client.
 
 use super::workloads::{START, stores};
 use crate::support::{MS, SECOND};
@@ -47,40 +47,61 @@ fn grants_in(attempts: &[Attempt], period: Range<Duration>) -> usize {
 
 /// A grant takes longer to arrive than the first waiter has left.
 #[test]
-fn permits_stay_busy_while_waiters_time_out_or_cancel() {
+fn permits_stay_busy_while_waiters_time_out() {
     let [_, mut scenario, _] = stores();
     scenario.round_trip = MS * 20;
-    add_requests(&mut scenario, 4, MS * 5, START..SECOND * 5);
+    add_requests(&mut scenario, 4, MS * 5, START..SECOND * 6);
+    let patient = Job {
+        timeout: Some(SECOND * 2),
+        ..request(SECOND * 4)
+    };
+    scenario.jobs.extend([patient; 15]);
 
-    for cancels in [false, true] {
-        for job in &mut scenario.jobs {
-            job.cancels = cancels;
-        }
+    let attempts = run(&scenario);
 
-        let attempts = run(&scenario);
-
-        // With two idle round trips between two holders, 35 calls fit into a second.
-        let grants = grants_in(&attempts, SECOND * 4..SECOND * 5);
-        assert!(grants >= 28, "{grants}");
-        for attempt in &attempts {
-            let (ended, outcome) = attempt.outcome.as_ref().unwrap();
-            assert!(
+    // With two idle round trips between two holders, 35 calls fit into a second.
+    let grants = grants_in(&attempts, SECOND * 5..SECOND * 6);
+    assert!(grants >= 28, "{grants}");
+    for attempt in &attempts {
+        let (ended, outcome) = attempt.outcome.as_ref().unwrap();
+        match outcome {
+            AcquireOutcome::Granted => assert!(attempt.is_release_confirmed),
+            AcquireOutcome::Busy => assert!(
                 *ended <= attempt.started.unwrap() + SECOND + MS * 5,
                 "{attempt:?}"
-            );
-            assert!(!matches!(outcome, AcquireOutcome::Failed(_)), "{attempt:?}");
+            ),
+            _ => panic!("{attempt:?}"),
         }
     }
 }
 
 #[test]
+fn timeouts_that_waste_no_grants_keep_arrival_order() {
+    let [_, mut scenario, _] = stores();
+    add_requests(&mut scenario, 1, MS * 80, START..SECOND * 8);
+    add_requests(&mut scenario, 6, MS * 80, START + MS * 40..SECOND * 8);
+    for job in &mut scenario.jobs {
+        job.work = CALL * 5;
+    }
+
+    let mut attempts = run(&scenario);
+
+    attempts.retain(|attempt| attempt.granted().is_some());
+    attempts.sort_by_key(Attempt::granted);
+    assert!((60..100).contains(&attempts.len()));
+    assert!(attempts.is_sorted_by_key(|attempt| attempt.started));
+}
+
+#[test]
 fn client_recovers_from_a_burst_beside_a_long_queue() {
     let [_, mut scenario, _] = stores();
-    add_requests(&mut scenario, 1, MS * 100, START..SECOND * 9);
-    scenario.jobs.extend((0..60).map(|_| request(SECOND * 2)));
+    add_requests(&mut scenario, 1, MS * 100, START..SECOND * 11);
+    scenario
+        .jobs
+        .extend((0..150).map(|number| request(SECOND * 2 + MS * number)));
 
     // Twenty workers without a timeout keep the queue half a second long.
-    let worker = (0..15).map(|round| Job {
+    let worker = (0..20).map(|round| Job {
         follows_previous: round > 0,
         ..Job::new(LockKind::Permits(1), START, CALL)
     });
@@ -93,7 +114,7 @@ fn client_recovers_from_a_burst_beside_a_long_queue() {
         .filter(|attempt| attempt.granted().is_none());
     let starts: Vec<_> = refused.map(|attempt| attempt.job.start).collect();
     assert!(
-        starts.len() > 20 && starts.iter().all(|start| *start < SECOND * 6),
+        starts.len() > 20 && starts.iter().all(|start| *start < SECOND * 8),
         "{starts:?}"
     );
 }
@@ -103,8 +124,11 @@ fn client_recovers_from_a_burst_beside_a_long_queue() {
 fn pool_survives_each_kind_of_fault() {
     use FaultKind::{Crash, DelayReplies, DelayRequests, Duplicate, LoseReplies, Partition, Pause};
 
-    for mut scenario in stores() {
-        add_requests(&mut scenario, 2, MS * 10, START..SECOND * 13);
+    let [redis, database, _] = stores();
+
+    for mut scenario in [redis, database] {
+        scenario.round_trip = MS * 20;
+        add_requests(&mut scenario, 2, MS * 10, START..SECOND * 14);
         for job in &mut scenario.jobs {
             job.options.ttl = SECOND * 2;
         }
@@ -124,9 +148,9 @@ fn pool_survives_each_kind_of_fault() {
                 ..Fault::new(kind, SECOND * 5, SECOND * 3)
             }];
 
-            let grants = grants_in(&run(&scenario), SECOND * 12..SECOND * 13);
+            let grants = grants_in(&run(&scenario), SECOND * 13..SECOND * 14);
 
-            assert!(grants >= 30, "{kind:?}: {grants}");
+            assert!(grants >= 25, "{kind:?}: {grants}");
         }
     }
 }

@@ -1,0 +1,57 @@
+//! Turns what happens in a queue into events for the observers.
+
+use super::hold::ActiveHold;
+use super::queue::{QueueMode, QueueStep};
+use crate::observers::observer::{EventKind, LockEvent};
+use leasehold_core::{ClaimId, Instant};
+use std::time::Duration;
+
+impl QueueStep<'_> {
+    pub(super) fn report_claim(&self, id: ClaimId, kind: EventKind) {
+        let Some(claim) = self.state.claims.iter().find(|claim| claim.id == id) else {
+            return;
+        };
+        match &claim.hold {
+            Some(hold) => self.report_hold(hold, kind),
+            None => self.report(id, self.now.since(claim.started_at), None, kind),
+        }
+    }
+
+    fn report_hold(&self, hold: &ActiveHold, kind: EventKind) {
+        if self.driver.observers.is_empty() {
+            return;
+        }
+
+        let prepared = hold.lock().prepare_report(kind, self.now);
+        if let Some((held_for, release_latency, kind)) = prepared {
+            self.report(hold.claim, held_for, release_latency, kind);
+        }
+    }
+
+    pub(super) fn report_attempt(&self, joined_at: Instant, kind: EventKind) {
+        if let Some(claim) = self.state.last_claim
+            && self.queue.mode != QueueMode::Probe
+        {
+            self.report(claim, self.now.since(joined_at), None, kind);
+        }
+    }
+
+    pub(super) fn report(
+        &self,
+        claim: ClaimId,
+        elapsed: Duration,
+        release_latency: Option<Duration>,
+        kind: EventKind,
+    ) {
+        if !self.driver.observers.is_empty() {
+            let resource = self.queue.spec.resource.clone();
+            self.driver.observers.report(LockEvent {
+                resource,
+                claim,
+                after: elapsed,
+                took: release_latency,
+                what: kind,
+            });
+        }
+    }
+}
