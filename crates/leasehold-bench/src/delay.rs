@@ -48,10 +48,6 @@ impl DelayProxy {
         Ok(proxy)
     }
 
-    pub fn port(&self) -> u16 {
-        self.port
-    }
-
     /// Returns the server's `url` with the proxy's port.
     pub fn reroute(&self, url: &str) -> String {
         url.replace(

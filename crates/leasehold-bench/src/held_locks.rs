@@ -75,7 +75,7 @@ pub fn measure(options: &Options) -> Result<Section, Error> {
 async fn acquire_all(client: &Client, count: usize) -> Result<Vec<Guard>, Error> {
     let mut guards = Vec::with_capacity(count);
     for order in 0..count {
-        let lock = client.mutex(&format!("order:{order}:pay"))?.ttl(TTL);
+        let lock = client.mutex(format!("order:{order}:pay"))?.ttl(TTL);
         guards.push(lock.acquire().await?);
     }
     Ok(guards)
