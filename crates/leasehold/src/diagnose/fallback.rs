@@ -4,6 +4,7 @@
 //! between the two increments the *epoch*, which starts at 1 and is a part of every token. A token
 //! has only 10 bits for it, so the number of switches is limited.
 
+use super::lifecycle::test_ttl;
 use super::{clean_up, connect, unique_name};
 use crate::client::Client;
 use crate::error::Error;
@@ -37,7 +38,12 @@ pub(super) async fn run_checks(url: &str, database: &str) -> Result<Vec<Finding>
 
     let name = unique_name();
     let acquire_and_release = async {
-        let Some(guard) = client.mutex(&name)?.try_acquire().await? else {
+        let Some(guard) = client
+            .mutex(&name)?
+            .ttl(test_ttl(url))
+            .try_acquire()
+            .await?
+        else {
             return Ok(None);
         };
         let epoch = guard.token().epoch();

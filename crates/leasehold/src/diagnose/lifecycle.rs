@@ -20,7 +20,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 /// Short enough that everything expires within 30 s if this process is killed.
-const TTL: Duration = Duration::from_secs(12);
+const MAX_TTL: Duration = Duration::from_secs(12);
 
 /// A waiter that gets no notification finds its grant at its next heartbeat. This is longer than
 /// [`NOTIFY_TIMEOUT`], so that the test does not mistake that heartbeat for a notification.
@@ -61,6 +61,7 @@ pub(super) async fn run_checks(url: &str, runtime: &Runtime) -> Result<Vec<Findi
 
     let capabilities = first.capabilities();
     let name = unique_name();
+    let ttl = test_ttl(url);
 
     let result = async {
         let mut findings = Vec::new();
@@ -72,6 +73,7 @@ pub(super) async fn run_checks(url: &str, runtime: &Runtime) -> Result<Vec<Findi
             let mut lock = TestLock {
                 id,
                 name: &name,
+                ttl,
                 clients,
                 runtime,
                 step: "acquire",
@@ -101,10 +103,21 @@ pub(super) async fn run_checks(url: &str, runtime: &Runtime) -> Result<Vec<Findi
     result
 }
 
+/// Returns the TTL of a test lock, within the limit of the store at `url`.
+pub(super) fn test_ttl(url: &str) -> Duration {
+    match Url::parse(url).scheme() {
+        #[cfg(feature = "redis")]
+        Some(crate::url::Scheme::Redlock) => crate::engines::redis::redlock::diagnose::max_ttl(url)
+            .map_or(MAX_TTL, |limit| limit.min(MAX_TTL)),
+        _ => MAX_TTL,
+    }
+}
+
 /// The lifecycle test of one lock.
 struct TestLock<'a> {
     id: &'static str,
     name: &'a str,
+    ttl: Duration,
     clients: [&'a Client; 2],
     runtime: &'a Runtime,
     /// The step in progress.
@@ -138,7 +151,7 @@ impl TestLock<'_> {
         // the store's error.
         let renewed = self.clients[1]
             .detached_hold(self.name, holder.claim())?
-            .renew(TTL)
+            .renew(self.ttl)
             .await?;
         require(renewed.is_some(), "the store has lost the lease")?;
 
@@ -180,7 +193,7 @@ impl TestLock<'_> {
             MUTEX => self.clients[client].mutex(self.name)?,
             _ => self.clients[client].semaphore(self.name, 3)?.permits(2),
         };
-        let mut policy = HoldPolicy::with_ttl(TTL);
+        let mut policy = HoldPolicy::with_ttl(self.ttl);
         policy.set_max_heartbeat_interval(HEARTBEAT_INTERVAL);
         Ok(lock.policy(policy))
     }

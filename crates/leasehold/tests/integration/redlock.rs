@@ -610,3 +610,22 @@ async fn metrics_name_failing_server() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn doctor_keeps_its_test_lock_within_max_ttl() {
+    let servers = Servers::start(3);
+    let url = servers.url("?max_ttl=10s");
+    connect_retrying(&url).await;
+
+    let findings = leasehold::diagnose::diagnose(&url, None).await.unwrap();
+
+    let mutex = findings
+        .iter()
+        .find(|finding| finding.id == "lock.mutex")
+        .unwrap();
+    assert_ne!(
+        mutex.severity,
+        leasehold::diagnose::Severity::Danger,
+        "{mutex:?}"
+    );
+}

@@ -26,6 +26,11 @@ const SKIPPED_CHECKS: [&str; 7] = [
     "redis.min_replicas",
 ];
 
+/// Returns the longest lease that `url` allows; `None` if the URL is invalid.
+pub(crate) fn max_ttl(url: &str) -> Option<Duration> {
+    Config::parse(url).ok().map(|config| config.max_ttl)
+}
+
 /// Checks the servers that `url` names. Runs on the driver thread. Fails if the URL is invalid.
 pub(crate) async fn diagnose(
     url: &str,
