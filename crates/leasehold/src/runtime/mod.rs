@@ -6,6 +6,8 @@
 
 #[cfg(any(test, not(target_os = "linux")))]
 mod alarm;
+#[cfg(feature = "sqlite")]
+mod boot_clock;
 mod caller_runtime;
 #[cfg(feature = "sqlite")]
 pub(crate) mod disk;
@@ -22,11 +24,13 @@ pub mod virtual_time;
 // Unit tests use the portable alarm even on Linux; all other tests use the system's.
 #[cfg(any(test, not(target_os = "linux")))]
 pub(crate) use alarm::Alarm;
+#[cfg(feature = "sqlite")]
+pub(crate) use boot_clock::BootClock;
 pub(crate) use caller_runtime::CallerRuntime;
 #[cfg(all(target_os = "linux", not(test)))]
 pub(crate) use system::Alarm;
 #[cfg(feature = "sqlite")]
-pub(crate) use system::boot_id;
+pub(crate) use system::boot_clock;
 pub(crate) use unpoisoned::Unpoisoned;
 
 use futures_util::FutureExt;

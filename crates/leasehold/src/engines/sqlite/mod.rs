@@ -7,6 +7,7 @@ pub(crate) mod diagnose;
 mod file;
 mod queue;
 mod reader;
+mod reboot;
 mod record;
 mod rows;
 mod store;

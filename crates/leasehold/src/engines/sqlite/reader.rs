@@ -3,13 +3,13 @@
 use super::config::Config;
 use super::file::{io_error, missing_dir_error, with_suffix};
 use super::rows::{LocalClient, Rows};
-use super::store::{OpenError, is_busy, is_new, now, sql_error, unknown_boot_error};
+use super::store::{OpenError, is_busy, is_new, sql_error, unknown_boot_error};
 use super::view;
 use super::worker::{NAME, closed_error};
 use crate::engine::{Capabilities, Engine, EngineFuture, Inspection, Reach, Reply, Request};
 use crate::error::Error;
 use crate::runtime::system::files;
-use crate::runtime::{self, Runtime};
+use crate::runtime::{self, BootClock, Runtime};
 use leasehold_core::{Instant, ResourceName};
 use rusqlite::{Connection, OpenFlags, Result as SqlResult};
 use std::fs;
@@ -27,7 +27,7 @@ pub(super) struct ReadOnlyEngine {
     path: PathBuf,
     runtime: Runtime,
     /// Identifies this boot of the host, since the times in a row are on the clock of its own boot.
-    boot: String,
+    boot: BootClock,
 }
 
 impl ReadOnlyEngine {
@@ -39,7 +39,7 @@ impl ReadOnlyEngine {
             return Err(missing_dir_error(parent));
         }
 
-        let boot = runtime::boot_id().map_err(unknown_boot_error)?;
+        let boot = runtime::boot_clock().map_err(unknown_boot_error)?;
         let reader = ReadOnlyEngine {
             path: config.path,
             runtime: runtime.clone(),
@@ -135,10 +135,7 @@ impl ReadOnlyEngine {
 
         Ok(Some(query(
             Rows(&db),
-            LocalClient {
-                boot: &self.boot,
-                now: now(&self.runtime),
-            },
+            LocalClient::read(&self.boot, &self.runtime),
         )?))
     }
 }

@@ -227,6 +227,12 @@ impl Transaction<'_> {
                 (new.permits, record.capacity)
             };
 
+            // A waiter of an earlier version may know this clock only by the ID in its own row.
+            let origin = match waiter_row {
+                Some(row) if row.origin.is_from(self.local) => row.origin.clone(),
+                _ => RowOrigin::written_by(self.local),
+            };
+
             let row = HolderRow {
                 resource: lock.resource.into(),
                 rank: new.token,
@@ -239,7 +245,7 @@ impl Transaction<'_> {
                 expires_at: instant_nanos(new.lease_end),
                 ttl: instant_nanos(new.lease_end) - self.local.now,
                 lock_delay: to_nanos(new.lock_delay),
-                origin: RowOrigin::written_by(self.local),
+                origin,
                 client_info: waiter_row.map_or_else(
                     || self.client_info_for(lock, new.claim),
                     |row| row.client_info.clone(),

@@ -2,8 +2,9 @@
 //!
 //! Times are on the clock of the *boot* (one run of the operating system) that wrote the row. A row
 //! from another boot cannot be compared with this clock, so this boot notes in the row when it
-//! first saw it, and counts the row's TTL from then.
+//! first saw it, and counts the row's TTL from then. `reboot` may note an earlier time.
 
+use crate::runtime::{BootClock, Runtime};
 use leasehold_core::table::HoldState;
 use leasehold_core::{ClaimId, Instant, ReqNo, Token};
 use rusqlite::types::Type;
@@ -63,7 +64,7 @@ impl RowOrigin {
             .saturating_add(ttl / 100)
             .saturating_add(EXPIRY_MARGIN_NS);
         match &self.first_seen {
-            Some((boot, since, version)) if boot == local.boot && *version == self.version => {
+            Some((boot, since, version)) if local.boot.has_id(boot) && *version == self.version => {
                 Remaining::Foreign(since.saturating_add(padded_ttl).saturating_sub(local.now))
             }
             _ => Remaining::Unseen(padded_ttl),
@@ -74,10 +75,17 @@ impl RowOrigin {
 /// The clock of the client that runs a transaction.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LocalClient<'a> {
-    /// Identifies the boot and the time namespace.
-    pub(super) boot: &'a str,
+    pub(super) boot: &'a BootClock,
     /// The instant of the transaction.
     pub(super) now: Nanos,
+}
+
+impl<'a> LocalClient<'a> {
+    /// Reads the clock, without the offset of this process's time namespace.
+    pub(super) fn read(boot: &'a BootClock, runtime: &Runtime) -> LocalClient<'a> {
+        let now = instant_nanos(runtime.now()).saturating_sub(boot.offset_ns);
+        LocalClient { boot, now }
+    }
 }
 
 /// The states of a holder, indexed by their stored number.
@@ -412,7 +420,7 @@ impl Rows<'_> {
         let values = params![
             row.resource,
             row.rank.as_i64(),
-            local.boot,
+            local.boot.id,
             local.now,
             row.origin.version
         ];
@@ -423,7 +431,7 @@ impl Rows<'_> {
         let values = params![
             row.resource,
             row.arrival,
-            local.boot,
+            local.boot.id,
             local.now,
             row.origin.version
         ];
@@ -442,14 +450,14 @@ impl Rows<'_> {
 impl RowOrigin {
     pub(super) fn written_by(local: LocalClient<'_>) -> RowOrigin {
         RowOrigin {
-            boot: local.boot.into(),
+            boot: local.boot.id.clone(),
             version: 0,
             first_seen: None,
         }
     }
 
     pub(super) fn is_from(&self, local: LocalClient<'_>) -> bool {
-        self.boot == local.boot
+        local.boot.has_id(&self.boot)
     }
 }
 

@@ -9,14 +9,15 @@
 
 use super::config::Config;
 use super::file::{FileIds, Files, io_error};
+use super::reboot;
 use super::record::Transaction;
-use super::rows::{LocalClient, Nanos, Rows, instant_nanos};
+use super::rows::{LocalClient, Rows};
 use super::sweep::Sweep;
 use crate::engine::Context;
 use crate::engine::labels::Labels;
 use crate::error::{Error, ErrorKind};
 use crate::runtime::system::files;
-use crate::runtime::{self, Runtime};
+use crate::runtime::{self, BootClock, Runtime};
 use leasehold_core::Token;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags, Result as SqlResult};
@@ -44,7 +45,7 @@ pub(super) type BackOff<'p> = &'p mut dyn FnMut() -> Result<(), Error>;
 pub(super) struct Store {
     config: Config,
     runtime: Runtime,
-    boot: String,
+    boot: BootClock,
     client_info: String,
     labels: Labels,
     /// Removes expired rows of all locks, as part of this client's write transactions.
@@ -85,7 +86,7 @@ pub(super) fn unknown_boot_error(error: std::io::Error) -> Error {
 impl Store {
     /// Opens the database, or creates it.
     pub(super) fn open(config: Config, context: &Context) -> Result<Store, Error> {
-        let boot = runtime::boot_id().map_err(unknown_boot_error)?;
+        let boot = runtime::boot_clock().map_err(unknown_boot_error)?;
         let client_info = serde_json::to_string(context.client_info())
             .expect("strings and a number are always JSON");
 
@@ -163,10 +164,7 @@ impl Store {
         loop {
             let runtime = self.runtime.clone();
             let boot = self.boot.clone();
-            let local = || LocalClient {
-                boot: &boot,
-                now: now(&runtime),
-            };
+            let local = || LocalClient::read(&boot, &runtime);
 
             match self.ensure_open()?.attempt(mode, &local, body) {
                 Ok(value) => return Ok(value),
@@ -186,7 +184,7 @@ impl Store {
 
     fn ensure_open(&mut self) -> Result<&mut OpenDatabase, Error> {
         if self.database.is_none() {
-            self.database = Some(OpenDatabase::new(&self.config, &self.runtime)?);
+            self.database = Some(OpenDatabase::new(&self.config, &self.boot, &self.runtime)?);
         }
         Ok(self.database.as_mut().expect("opened above"))
     }
@@ -205,14 +203,14 @@ impl Store {
 }
 
 impl OpenDatabase {
-    fn new(config: &Config, runtime: &Runtime) -> Result<OpenDatabase, Error> {
+    fn new(config: &Config, boot: &BootClock, runtime: &Runtime) -> Result<OpenDatabase, Error> {
         let files = Files::prepare(config)?;
         let lock = files.lock_for_opening(runtime)?;
         files.create_if_missing(&lock)?;
 
         let deadline = runtime.now() + OPEN_TIMEOUT;
         loop {
-            match connect(&files.db) {
+            match connect_and_recover(&files.db, boot, runtime) {
                 Ok(db) => {
                     let Some(file_ids) = files.file_ids() else {
                         return Err(Error::unavailable(
@@ -313,6 +311,22 @@ impl From<rusqlite::Error> for OpenError {
     }
 }
 
+/// Connects, after it has dated the holds that an earlier boot has left.
+fn connect_and_recover(
+    path: &Path,
+    boot: &BootClock,
+    runtime: &Runtime,
+) -> Result<Connection, OpenError> {
+    let db = connect(path)?;
+    if !reboot::has_undated_holds(&db, boot).unwrap_or(false) {
+        return Ok(db);
+    }
+
+    // This fails if the database is in use. The holds then count from when they are first seen.
+    reboot::date_holds(db, path, boot, runtime).ok();
+    connect(path)
+}
+
 fn connect(path: &Path) -> Result<Connection, OpenError> {
     // SQLite does not report that the process has reached its limit of open files.
     Runtime::check_files().map_err(|error| OpenError::Other(io_error(error, path)))?;
@@ -382,10 +396,6 @@ fn create_tables(db: &Connection) -> SqlResult<()> {
 
     // Write the tables to the main file, in case the WAL gets lost.
     db.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()))
-}
-
-pub(super) fn now(runtime: &Runtime) -> Nanos {
-    instant_nanos(runtime.now())
 }
 
 pub(super) fn is_busy(error: &rusqlite::Error) -> bool {
@@ -480,8 +490,8 @@ mod tests {
 
     #[test]
     fn boot_id_is_stable() {
-        let name = runtime::boot_id().unwrap();
-        assert_eq!(name, runtime::boot_id().unwrap());
+        let name = runtime::boot_clock().unwrap().id;
+        assert_eq!(name, runtime::boot_clock().unwrap().id);
         assert!(name.len() > 20, "{name}");
     }
 }

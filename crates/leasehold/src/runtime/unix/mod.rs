@@ -13,7 +13,7 @@ pub(crate) mod user_paths;
 #[cfg(all(target_os = "linux", not(test)))]
 pub(crate) use kernel::Alarm;
 #[cfg(feature = "sqlite")]
-pub(crate) use kernel::boot_id;
+pub(crate) use kernel::boot_clock;
 
 use leasehold_core::Instant;
 use rustix::time::clock_gettime;

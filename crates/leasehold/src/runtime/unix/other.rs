@@ -1,5 +1,7 @@
 //! The clock of macOS and of other Unix systems except Linux.
 
+#[cfg(feature = "sqlite")]
+use crate::runtime::boot_clock::BootClock;
 use rustix::time::ClockId;
 
 /// Counts suspend on macOS.
@@ -7,7 +9,7 @@ pub(super) const CLOCK: ClockId = ClockId::Monotonic;
 
 /// Identifies the clock that all processes of this boot share.
 #[cfg(feature = "sqlite")]
-pub(crate) fn boot_id() -> std::io::Result<String> {
+pub(crate) fn boot_clock() -> std::io::Result<BootClock> {
     let sysctl = std::process::Command::new("/usr/sbin/sysctl")
         .args(["-n", "kern.bootsessionuuid"])
         .output()?;
@@ -15,6 +17,6 @@ pub(crate) fn boot_id() -> std::io::Result<String> {
     if id.is_empty() {
         Err(std::io::ErrorKind::Unsupported.into())
     } else {
-        Ok(id)
+        Ok(BootClock::unshifted(id))
     }
 }

@@ -7,6 +7,8 @@ pub(crate) mod files;
 #[allow(dead_code, reason = "each store uses a part")]
 pub(crate) mod user_paths;
 
+#[cfg(feature = "sqlite")]
+use crate::runtime::boot_clock::BootClock;
 use leasehold_core::Instant;
 use std::io;
 use std::sync::LazyLock;
@@ -33,7 +35,7 @@ pub(super) fn now() -> Instant {
 
 /// Identifies the clock that all processes of this boot share.
 #[cfg(feature = "sqlite")]
-pub(crate) fn boot_id() -> io::Result<String> {
+pub(crate) fn boot_clock() -> io::Result<BootClock> {
     use windows_sys::Wdk::System::SystemInformation::{
         NtQuerySystemInformation, SystemTimeOfDayInformation,
     };
@@ -48,7 +50,8 @@ pub(crate) fn boot_id() -> io::Result<String> {
     // Setting the wall clock shifts the boot time and its bias by the same amount, so their
     // difference stays the same until the next boot.
     let [boot_time, _, _, _, bias, _] = fields;
-    Ok(format!("windows/{}", boot_time.wrapping_sub(bias)))
+    let id = format!("windows/{}", boot_time.wrapping_sub(bias));
+    Ok(BootClock::unshifted(id))
 }
 
 /// Always succeeds: Windows has no low limit on open files.

@@ -75,3 +75,92 @@ async fn waiter_of_other_boot_does_not_block_queue() {
     holder.release("a", claim).await;
     assert_eq!(waiter.recv_grant().await.claim, request.claim);
 }
+
+/// Leaves a hold of another boot in a closed database, after applying `change` to its row.
+async fn leave_hold(change: &str) -> TestDb {
+    let db = TestDb::new();
+    let client = db.client();
+    client.must_claim("a", long_terms()).await;
+    client.engine.close().await.unwrap();
+    db.mark_other_boot("holder");
+    db.raw()
+        .execute(&format!("UPDATE holder SET {change}"), [])
+        .unwrap();
+    db
+}
+
+/// Makes a file of the database decades old, as a jump of the wall clock would. This takes another
+/// process, since closing the file here would drop SQLite's locks on it.
+fn backdate(db: &TestDb, suffix: &str) {
+    let path = format!("{}{suffix}", db.path().display());
+    let mut touch = std::process::Command::new("touch");
+    touch.args(["-c", "-t", "200001010000", &path]);
+    assert!(touch.status().unwrap().success());
+}
+
+async fn is_busy_for_new_client(db: &TestDb) -> bool {
+    let reply = db.client().try_claim("a", long_terms()).await;
+    matches!(reply, ClaimReply::Busy(_))
+}
+
+#[tokio::test]
+async fn old_lease_and_cooldown_do_not_restart_after_reboot() {
+    for state in ["state = 0", "state = 2"] {
+        let db = leave_hold(&format!("{state}, span_ns = 20e9")).await;
+        backdate(&db, "");
+
+        // Another job changes the file first.
+        db.client().must_claim("b", long_terms()).await;
+
+        assert!(!is_busy_for_new_client(&db).await, "{state}");
+    }
+}
+
+#[tokio::test]
+async fn lease_never_counts_from_before_this_boot() {
+    // Ten years are more than the uptime, and less than the file's age.
+    let db = leave_hold("span_ns = 10 * 365 * 86400 * 1000000000").await;
+    backdate(&db, "");
+
+    assert!(is_busy_for_new_client(&db).await);
+}
+
+#[tokio::test]
+async fn recent_cooldown_of_a_sandbox_is_kept() {
+    let db = leave_hold("state = 2").await;
+
+    assert!(is_busy_for_new_client(&db).await);
+}
+
+#[tokio::test]
+async fn recent_write_counts_if_it_is_only_in_the_wal() {
+    let db = leave_hold("state = 0").await;
+    let killed = db.raw();
+    let keep_wal = rusqlite::config::DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
+    killed.set_db_config(keep_wal, true).unwrap();
+    killed.execute("UPDATE holder SET version = 7", []).unwrap();
+    drop(killed);
+    backdate(&db, "");
+
+    assert!(is_busy_for_new_client(&db).await);
+}
+
+#[tokio::test]
+async fn detached_hold_of_a_sandbox_survives_a_clock_jump() {
+    let db = leave_hold("state = 1").await;
+    backdate(&db, "");
+
+    assert!(is_busy_for_new_client(&db).await);
+}
+
+#[tokio::test]
+async fn running_holder_in_a_sandbox_survives_a_clock_jump() {
+    let db = TestDb::new();
+    let holder = db.client();
+    holder.must_claim("a", long_terms()).await;
+    db.mark_other_boot("holder");
+    backdate(&db, "");
+    backdate(&db, "-wal");
+
+    assert!(is_busy_for_new_client(&db).await);
+}

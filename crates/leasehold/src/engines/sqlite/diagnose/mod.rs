@@ -12,7 +12,7 @@ use super::store::unknown_boot_error;
 use super::worker::NAME;
 use crate::error::Error;
 use crate::finding::Finding;
-use crate::runtime::{Runtime, boot_id};
+use crate::runtime::{Runtime, boot_clock};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -31,7 +31,7 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
     let runtime = runtime.clone();
 
     let checked = run_with_timeout(DIAGNOSE_TIMEOUT, move || {
-        boot_id().map_err(unknown_boot_error)?;
+        boot_clock().map_err(unknown_boot_error)?;
         let mut findings = files::check_all(&config, &url)?;
         findings.extend(content::check_all(&config.path, &runtime));
         Ok(findings)

@@ -1,5 +1,5 @@
 -- Purpose: the tables of a lock database, schema 1. Run once, in the transaction that also sets application_id and user_version.
--- Times are nanoseconds of CLOCK_BOOTTIME; `boot` names the boot and the time namespace whose clock that was.
+-- Times are nanoseconds of CLOCK_BOOTTIME; `boot` identifies that clock.
 -- `span_ns` is the time from the last write of a row to `ends_ns`; `version` rises with each write by the row's owner.
 -- `watch_*`: when a process of another boot first saw this version of the row, by that process's clock.
 
