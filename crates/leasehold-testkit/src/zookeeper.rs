@@ -21,6 +21,7 @@ pub struct ZookeeperServer {
     process: Option<Process>,
     port: u16,
     folder: TempFolder,
+    clock_offset: Duration,
 }
 
 impl ZookeeperServer {
@@ -68,6 +69,7 @@ impl ZookeeperServer {
                 process: None,
                 port,
                 folder,
+                clock_offset: Duration::ZERO,
             }
         };
         let mut servers: Vec<ZookeeperServer> = (0..members).map(new_member).collect();
@@ -80,6 +82,13 @@ impl ZookeeperServer {
     pub fn restart(&mut self) {
         self.spawn();
         self.wait_until_ready();
+    }
+
+    /// Restarts the server with its data, and with its wall clock moved forward.
+    pub fn advance_clock(&mut self, time: Duration) {
+        Tool::Faketime.require();
+        self.clock_offset += time;
+        self.restart();
     }
 
     /// Restarts the server without its data.
@@ -107,7 +116,20 @@ impl ZookeeperServer {
             "-XX:TieredStopAtLevel=1",
             "-XX:+UseSerialGC",
         ];
-        let command = [java, class].concat();
+        let mut command = [java, class].concat();
+
+        // The program `faketime` would fork, so that signals would miss the server.
+        let offset = format!("FAKETIME=+{}", self.clock_offset.as_secs());
+        if !self.clock_offset.is_zero() {
+            let faketime = [
+                "env",
+                "LD_PRELOAD=/usr/$LIB/faketime/libfaketimeMT.so.1",
+                "FAKETIME_DONT_FAKE_MONOTONIC=1",
+                "FAKETIME_FORCE_MONOTONIC_FIX=0",
+                &offset,
+            ];
+            command.splice(..0, faketime);
+        }
         self.process = Some(Process::start(&self.folder.join("log"), &command));
     }
 

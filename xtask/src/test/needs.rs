@@ -51,7 +51,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         "registry" | "script_replies" | "agent_tickets" | "compatibility" | "metrics_file"
         | "run" => &[&[Redis]],
         "common_mistakes" | "host_limits" => &[&[Redis, UserNamespaces]],
-        "entrypoint" => &[&[UserNamespaces]],
+        "entrypoint" | "time_namespaces" => &[&[UserNamespaces]],
         "redis" => &[&[Redis, Lua]],
         "page" => &[&[Redis, Chromium, Nginx]],
 
@@ -62,7 +62,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         "cross_process" | "nested" | "shared_store" => &[&[Redis, Postgres]],
         "databases" => &[&SQL],
         "fence" | "lock_sets" | "units" => &[&SQL, &[Redis]],
-        "group_commit" | "transactions" => &[&SQL, &[Pgbouncer]],
+        "free_rows" | "group_commit" | "transactions" => &[&SQL, &[Pgbouncer]],
         "many_locks" => &[&SQL, &[Pgbouncer, Redis]],
         "database_errors" | "database_limits" | "database_settings" => &[&SQL, &[Pgbouncer]],
         "deleted_records" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Pgbouncer]],
@@ -79,6 +79,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         "credentials" | "fallback" | "floods" | "records" | "rivals" | "top" | "urls" => {
             &[&DEBIAN_STORES]
         }
+        "ageing" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Faketime]],
         "tls" => &[&DEBIAN_STORES, &[Openssl]],
         "conformance" | "kinds" | "mixed_fleet" | "network" | "read_only" | "stores" | "verify" => {
             &[&DEBIAN_STORES, &CLOUD_STORES]

@@ -209,8 +209,8 @@ impl Client {
     /// locks at most once a second. [`Client::inspect`] has no such delay.
     ///
     /// # Errors
-    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if Redis is silent for 2 s, or
-    /// another store takes longer than that.
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store is silent for 2 s,
+    /// or the listing takes about a minute.
     ///
     /// # Cancel safety
     /// This method is cancel safe: it only reads.

@@ -7,7 +7,9 @@
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
-use crate::engines::record::store::{Change, EditSupport, RecordStore, Scheduler, Stored, Write};
+use crate::engines::record::store::{
+    Change, EditSupport, Page, PageRequest, RecordStore, Scheduler, Stored, Write,
+};
 use crate::engines::record::support::batch::{BatchDatabase, BatchError, Batcher};
 use crate::engines::record::support::batch_statement::{self as batch, StatementKind};
 use crate::engines::record::support::link::{IoTask, Link, Opener};
@@ -395,16 +397,16 @@ impl RecordStore for SimulatedDatabase {
         self.batcher.load(name).await
     }
 
-    async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
+    async fn list(&self, request: PageRequest<'_>) -> Result<Page, Error> {
         let rows = self
             .query(Statement::List {
-                after: after.into(),
+                after: request.after.into(),
             })
             .await?;
-        Ok(rows
+        let records = rows
             .into_iter()
-            .map(|row| (row.name.clone(), to_stored(row)))
-            .collect())
+            .map(|row| (row.name.clone(), to_stored(row)));
+        Ok(Page::partial(records.collect()))
     }
 
     async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {

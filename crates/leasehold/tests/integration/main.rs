@@ -5,6 +5,8 @@
     allow(unused, reason = "only some tests are built")
 )]
 
+#[cfg(feature = "_servers")]
+mod ageing;
 mod broken_engines;
 mod client_api;
 #[cfg(feature = "_servers")]
@@ -36,6 +38,8 @@ mod faults;
 mod fence;
 #[cfg(feature = "_servers")]
 mod floods;
+#[cfg(feature = "_servers")]
+mod free_rows;
 #[cfg(feature = "_servers")]
 mod galera;
 #[cfg(feature = "_servers")]

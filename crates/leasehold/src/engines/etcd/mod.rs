@@ -29,7 +29,9 @@ use crate::engine::changes::NextChange;
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
-use crate::engines::record::store::{Change, Notification, RecordStore, Stored, Write};
+use crate::engines::record::store::{
+    Change, Notification, Page, PageRequest, RecordStore, Stored, Write,
+};
 use crate::engines::record::support::leases::{self, LeaseTracker, Retention};
 use crate::engines::record::support::link::Link;
 use crate::error::Error;
@@ -499,10 +501,10 @@ impl RecordStore for Etcd {
         Ok(Box::pin(async move { drop(events.message().await) }))
     }
 
-    async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
+    async fn list(&self, request: PageRequest<'_>) -> Result<Page, Error> {
         // The first page has all records.
-        if !after.is_empty() {
-            return Ok(Vec::new());
+        if !request.after.is_empty() {
+            return Ok(Page::default());
         }
 
         let prefix = format!("{}r/", self.prefix);
@@ -527,7 +529,7 @@ impl RecordStore for Etcd {
                 self.to_stored(&name, kvs, revision, age).await?,
             ))
         });
-        try_join_all(stored).await
+        try_join_all(stored).await.map(Page::last)
     }
 
     fn on_timeout(&self, _: &ResourceName) {

@@ -29,7 +29,9 @@ use crate::engine::location::public_endpoint;
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
-use crate::engines::record::store::{Change, Polling, QueueLimit, RecordStore, Stored, Write};
+use crate::engines::record::store::{
+    Change, Page, PageRequest, Polling, QueueLimit, RecordStore, Stored, Write,
+};
 use crate::engines::record::support::leases::{self, LeaseTracker, StoreTimes};
 use crate::engines::record::support::name_encoding::{encode_name, is_reserved};
 use crate::engines::record::support::store_clock::StoreClock;
@@ -513,7 +515,7 @@ impl RecordStore for Kubernetes {
         }))
     }
 
-    async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
+    async fn list(&self, request: PageRequest<'_>) -> Result<Page, Error> {
         let shared = &self.shared;
         let selector = LABEL_KEY.replace('/', "%2F");
         let path = shared
@@ -543,13 +545,13 @@ impl RecordStore for Kubernetes {
                 continue;
             };
 
-            if name.as_str() > after {
+            if name.as_str() > request.after {
                 records.push((name, shared.resolve(&resource, lease).await?));
             }
         }
 
         records.sort_by(|one, other| one.0.cmp(&other.0));
-        Ok(records)
+        Ok(Page::last(records))
     }
 
     async fn load_changed(

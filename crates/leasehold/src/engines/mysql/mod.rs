@@ -19,6 +19,7 @@ mod literals;
 mod location;
 mod lone_write;
 mod outcome;
+mod page;
 mod put;
 mod session;
 mod settings;
@@ -28,7 +29,9 @@ mod socket;
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
-use crate::engines::record::store::{Change, EditSupport, RecordStore, Scheduler, Stored, Write};
+use crate::engines::record::store::{
+    Change, EditSupport, Page, PageRequest, RecordStore, Scheduler, Stored, Write,
+};
 use crate::engines::record::support::batch::{BatchDatabase, BatchError, Batcher, MAX_BATCH_SIZE};
 use crate::engines::record::support::batch_statement::{Statement, StatementKind};
 use crate::engines::record::support::link::{IoTask, Link, Opener};
@@ -291,16 +294,15 @@ impl RecordStore for Mysql {
         self.batcher.load(name).await
     }
 
-    async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
-        let sql = select_sql("name > ? ORDER BY name LIMIT 256");
-        let rows = self
-            .batcher
-            .database
-            .query(self.batcher.link(), &sql, vec![after.into()])
-            .await?;
-        rows.iter()
-            .map(|row| Ok((column(row, 5)?, parse_row(row)?)))
-            .collect()
+    async fn list(&self, request: PageRequest<'_>) -> Result<Page, Error> {
+        let session = MysqlOpener::session(self.batcher.polling_link()).await?;
+        match page::read(&session, request).await {
+            // A read-only client creates no table.
+            Err(error) if self.batcher.database.read_only && errors::is_missing_table(&error) => {
+                Ok(Page::default())
+            }
+            page => page,
+        }
     }
 
     async fn load_changed(
@@ -316,7 +318,7 @@ impl RecordStore for Mysql {
     }
 
     async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {
-        let session = MysqlOpener::session(self.batcher.link()).await?;
+        let session = MysqlOpener::session(self.batcher.polling_link()).await?;
         for records in records.chunks(batch::max_names(&session)) {
             batch::remove(&session, records).await?;
         }

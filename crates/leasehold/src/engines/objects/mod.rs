@@ -26,7 +26,9 @@ mod transport;
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
-use crate::engines::record::store::{Change, Polling, QueueLimit, RecordStore, Stored, Write};
+use crate::engines::record::store::{
+    Change, Page, PageRequest, Polling, QueueLimit, RecordStore, Stored, Write,
+};
 use crate::engines::record::support::leases::{self, LeaseTracker};
 use crate::engines::record::support::name_encoding::encode_name;
 use crate::engines::record::support::store_clock::StoreClock;
@@ -454,12 +456,12 @@ impl RecordStore for Objects {
         Ok(self.to_stored(name, object).await)
     }
 
-    async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
+    async fn list(&self, request: PageRequest<'_>) -> Result<Page, Error> {
         let Bucket { store, folder, .. } = &self.bucket;
-        let mut cursor = if after.is_empty() {
+        let mut cursor = if request.after.is_empty() {
             folder.clone()
         } else {
-            self.path(after)
+            self.path(request.after)
         };
 
         loop {
@@ -482,7 +484,7 @@ impl RecordStore for Objects {
                 .await
                 .map_err(to_error)?;
             let Some(last) = page.last() else {
-                return Ok(Vec::new());
+                return Ok(Page::default());
             };
             cursor = last.location.clone();
 
@@ -493,7 +495,7 @@ impl RecordStore for Objects {
             // An empty page would end the listing, so continue if all these locks were released in
             // the meantime.
             if !records.is_empty() {
-                return Ok(records);
+                return Ok(Page::partial(records));
             }
         }
     }

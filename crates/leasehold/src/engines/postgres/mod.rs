@@ -23,7 +23,9 @@ mod tls;
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
-use crate::engines::record::store::{Change, EditSupport, RecordStore, Scheduler, Stored, Write};
+use crate::engines::record::store::{
+    Change, EditSupport, Page, PageRequest, RecordStore, Scheduler, Stored, Write,
+};
 use crate::engines::record::support::batch::{Batcher, MAX_BATCH_SIZE};
 use crate::engines::record::support::batch_statement::Statement;
 use crate::engines::record::support::link::{IoTask, Opener, drive};
@@ -214,15 +216,31 @@ impl RecordStore for Postgres {
         self.batcher.load(name).await
     }
 
-    async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
+    async fn list(&self, request: PageRequest<'_>) -> Result<Page, Error> {
+        let min_free_age = request.min_free_age_micros();
+        let max_scanned = request.max_scanned as i64;
+        let max_records = request.max_records as i64;
         let rows = self
             .batcher
             .database
-            .query(self.batcher.link(), sql::LIST, &[&after])
+            .query(
+                self.batcher.polling_link(),
+                sql::LIST,
+                &[&request.after, &min_free_age, &max_scanned, &max_records],
+            )
             .await?;
-        rows.iter()
+
+        let records = rows
+            .iter()
             .map(|row| Ok((statements::row_name(row)?.to_owned(), parse_row(row)?)))
-            .collect()
+            .collect::<Result<_, Error>>()?;
+        let is_at_scan_limit = rows
+            .last()
+            .is_some_and(|row| matches!(row.try_get(0), Ok(true)));
+        if is_at_scan_limit || rows.len() == request.max_records {
+            return Ok(Page::partial(records));
+        }
+        Ok(Page::last(records))
     }
 
     async fn load_changed(
@@ -240,7 +258,7 @@ impl RecordStore for Postgres {
             .iter()
             .map(|(name, version)| (*name, *version as i64))
             .unzip();
-        let link = self.batcher.link();
+        let link = self.batcher.polling_link();
         self.batcher
             .database
             .query(link, sql::REMOVE, &[&names, &versions])

@@ -24,7 +24,9 @@ use crate::engine::changes::NextChange;
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
-use crate::engines::record::store::{Change, Notification, RecordStore, Stored, Write};
+use crate::engines::record::store::{
+    Change, Notification, Page, PageRequest, RecordStore, Stored, Write,
+};
 use crate::engines::record::support::leases::{self, LeaseTracker, StoreTimes};
 use crate::engines::record::support::link::Link;
 use crate::error::Error;
@@ -407,7 +409,8 @@ impl RecordStore for Zookeeper {
             .map_err(to_error)
     }
 
-    async fn list(&self, after: &str) -> Result<Vec<(String, Stored)>, Error> {
+    async fn list(&self, request: PageRequest<'_>) -> Result<Page, Error> {
+        let after = request.after;
         let connection = self.link.session().await?;
         // ZooKeeper returns all children at once. So the names are fetched when a listing starts,
         // and later pages use that copy.
@@ -416,7 +419,7 @@ impl RecordStore for Zookeeper {
             let request = Message::default().bytes(&self.root).flag(false);
             let reply = match connection.session.send(opcode::CHILDREN, request).await {
                 // A read-only client does not create the root.
-                Err(ZooKeeperError::Rejected(code::NO_NODE)) => return Ok(Vec::new()),
+                Err(ZooKeeperError::Rejected(code::NO_NODE)) => return Ok(Page::default()),
                 reply => reply.map_err(to_error)?,
             };
 
@@ -443,6 +446,7 @@ impl RecordStore for Zookeeper {
         .await;
         connection.refresh_clock(&self.runtime).await?;
 
+        let next = page.get(PAGE_SIZE - 1).cloned();
         let mut records = Vec::with_capacity(page.len());
         for (name, node) in page.into_iter().zip(results) {
             // Skip invalid names: no Leasehold client wrote them.
@@ -457,7 +461,7 @@ impl RecordStore for Zookeeper {
             records.push((name, stored));
         }
 
-        Ok(records)
+        Ok(Page { records, next })
     }
 
     async fn remove(&self, records: &[(&str, u64)]) -> Result<(), Error> {

@@ -63,6 +63,19 @@ impl Database {
         }
     }
 
+    /// Counts the rows whose names start with `prefix`.
+    pub fn count_rows(&self, prefix: &str) -> usize {
+        let sql = format!("SELECT count(*) FROM {{table}} WHERE name LIKE '{prefix}%'");
+        self.query(&sql)[0].parse().unwrap()
+    }
+
+    /// Makes the rows whose names start with `prefix` eleven minutes older.
+    pub fn age_rows(&self, prefix: &str) {
+        self.query(&format!(
+            "UPDATE {{table}} SET time_base = time_base - 660000000 WHERE name LIKE '{prefix}%'"
+        ));
+    }
+
     /// Returns a counter that increases with each commit that writes.
     pub fn commit_count(&self) -> u64 {
         let rows = self.query(match self {

@@ -139,7 +139,10 @@ impl Sql {
                 (fill(include_str!("create.sql")), vec![Type::TEXT; 3]),
                 (fill(include_str!("swap.sql")), SWAP_TYPES.to_vec()),
                 (fill(include_str!("load.sql")), vec![Type::TEXT]),
-                (fill(include_str!("list.sql")), vec![Type::TEXT]),
+                (
+                    fill(include_str!("list.sql")),
+                    vec![Type::TEXT, Type::INT8, Type::INT8, Type::INT8],
+                ),
                 (
                     fill(include_str!("remove.sql")),
                     vec![Type::TEXT_ARRAY, Type::INT8_ARRAY],

@@ -21,6 +21,7 @@ mod edits;
 mod execute;
 mod follow;
 mod hand_off;
+mod list;
 mod locks;
 mod pauses;
 mod poller;
@@ -31,8 +32,8 @@ mod write_path;
 pub(crate) use durable::lost_before_durable;
 
 use crate::engine::{
-    Capabilities, ClaimInfo, Context, Engine, EngineFuture, Inspection, Operation, Parked, Reach,
-    Reply, Request, cannot_arbitrate, is_success,
+    Capabilities, Context, Engine, EngineFuture, Inspection, Operation, Parked, Reach, Reply,
+    Request, cannot_arbitrate, is_success,
 };
 use crate::engines::record::claims::{Claims, ForeignQueue};
 use crate::engines::record::store::RecordStore;
@@ -40,6 +41,7 @@ use crate::error::Error;
 use crate::runtime::Unpoisoned;
 use admission::is_waiting_claim;
 use backlog::Backlog;
+use futures_util::future::join;
 use leasehold_core::access::{AccessReply, AccessRequest};
 use leasehold_core::{
     ClaimId, ClaimReply, Durability, Instant, RenewReply, RequestError, ResourceName,
@@ -212,29 +214,8 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
     }
 
     fn list(&self, deadline: Instant) -> EngineFuture<Vec<Inspection>> {
-        self.run(deadline, |shared| async move {
-            let mut inspections = Vec::new();
-            let mut after = String::new();
-            loop {
-                let records = shared.locks.store.list(&after).await?;
-                let Some((last, _)) = records.last() else {
-                    break;
-                };
-                after.clone_from(last);
-
-                for (name, stored) in records.iter().filter(|(_, stored)| !stored.text.is_empty()) {
-                    // No Leasehold client writes an invalid name.
-                    let Ok(name) = ResourceName::stored(name) else {
-                        continue;
-                    };
-                    let lock = shared.locks.inspect(name.clone(), stored);
-                    inspections.push(lock.unwrap_or_else(|error| unreadable_lock(name, &error)));
-                }
-            }
-
-            inspections.retain(|lock| !lock.holders.is_empty() || !lock.waiters.is_empty());
-            inspections.sort_by(|one, other| one.resource.cmp(&other.resource));
-            Ok(inspections)
+        self.run(Instant::FAR, move |shared| async move {
+            list::list_locks(&shared.locks, deadline).await
         })
     }
 
@@ -308,11 +289,9 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
             let runtime = shared.locks.runtime.clone();
             // The cleanup runs on the driver's thread, where the connections live.
             let closing = runtime.clone().spawn_with_output(async move {
+                let clean_up = join(shared.locks.store.clean_up(), shared.sweeper.stop());
                 runtime
-                    .timeout_at(
-                        runtime.now() + RESPONSE_TIMEOUT,
-                        shared.locks.store.clean_up(),
-                    )
+                    .timeout_at(runtime.now() + RESPONSE_TIMEOUT, clean_up)
                     .await;
                 shared.locks.store.close();
             });
@@ -336,11 +315,7 @@ impl<S: RecordStore> Shared<S> {
         }
 
         self.idle.notify_waiters();
-
-        // A sweep would occupy the connection while other clients wait for the release.
-        if !self.locks.holds_contended(&name) {
-            self.sweeper.run(&self.locks, &name).await;
-        }
+        self.sweeper.run(&self.locks, &name).await;
     }
 
     /// Adds the newly submitted requests for `name`. Returns false if there is none to execute.
@@ -565,18 +540,6 @@ fn is_grant(reply: &Reply) -> bool {
         reply,
         Reply::Claim(Ok(ClaimReply::Granted(_))) | Reply::Renew(Ok(RenewReply::Renewed(_)))
     )
-}
-
-/// How `list` shows a record that this version cannot read.
-fn unreadable_lock(name: ResourceName, error: &Error) -> Inspection {
-    let holder = ClaimInfo {
-        foreign: Some(error.to_string()),
-        ..ClaimInfo::default()
-    };
-    Inspection {
-        holders: vec![holder],
-        ..Inspection::free(name)
-    }
 }
 
 fn closed_error<S: RecordStore>() -> Error {

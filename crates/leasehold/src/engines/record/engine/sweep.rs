@@ -1,91 +1,233 @@
 //! Periodically removes records that no client has used for a while.
 //!
-//! No background task exists for this. After it has served a lock's requests, a client *sweeps* one
-//! page of the store's records if a sweep is due, and the next sweep continues after that page.
+//! No timer exists for this. After it has served a lock's requests, a client *sweeps* one page of
+//! the store's records if a sweep is due, and the next sweep continues after that page. A *pass*
+//! ends with the store's last record, and the next one starts with the first.
+//!
+//! Two rules bound the store's size at any rate of writes. A sweep continues at once while it finds
+//! much to remove, and also while its pass is overdue.
 
 use super::locks::Locks;
 use crate::engines::record::store::text;
-use crate::engines::record::store::{RecordStore, Stored};
+use crate::engines::record::store::{PageRequest, RecordStore, Stored, Write};
 use crate::error::Error;
-use crate::runtime::Unpoisoned;
+use crate::runtime::{Runtime, Unpoisoned};
+use futures_util::future::join_all;
 use leasehold_core::table::Tokens;
 use leasehold_core::{Instant, ResourceName};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-const SWEEP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Generous, since a page that always timed out would never be cleared.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A sweep that finds little to remove is followed by a pause of this many times its duration. A
 /// page can take hundreds of requests, which an overloaded store needs for its locks.
 const PAUSE_FACTOR: u32 = 15;
+const MAX_PAUSE: Duration = Duration::from_secs(15);
 
 /// How long the empty record of a free lock is kept. While it exists, a SQL database can make sure
 /// that the next claim's version, and so its token, is larger than that of the last write.
 const FREE_RECORD_TTL: Duration = Duration::from_secs(600);
 
+/// A longer pass is overdue. Ascending names may appear faster than a pausing sweep advances, so
+/// that it would never reach the end, and never return to the records that it found too young.
+const PASS_TIME_LIMIT: Duration = FREE_RECORD_TTL;
+
+const PAGE_SIZE: usize = 256;
+
+/// The size of the pages that follow without a pause. It exceeds a batch of writes several times.
+const CATCH_UP_PAGE_SIZE: usize = 1024;
+
+const MAX_SCANNED: usize = 4096;
+
+/// How many expired records are emptied at once in a store that does not batch its writes.
+const MAX_UNBATCHED_WRITES: usize = 16;
+
 #[derive(Debug, Default)]
 pub(super) struct Sweeper {
-    next: Mutex<NextSweep>,
+    /// `None` before the first sweep.
+    schedule: Mutex<Option<Schedule>>,
+    /// Locked while old records are being removed.
+    removal: tokio::sync::Mutex<()>,
+    is_stopped: AtomicBool,
 }
 
+/// When and where the next sweep starts.
 #[derive(Clone, Debug)]
-struct NextSweep {
+struct Schedule {
     due: Instant,
-    /// The name after which the sweep continues. `None` before the first sweep.
-    after: Option<String>,
+    after: String,
+    pass_started: Instant,
 }
 
-impl Default for NextSweep {
-    fn default() -> NextSweep {
-        NextSweep {
-            due: Instant::from_nanos(0),
-            after: None,
-        }
-    }
+#[derive(Default)]
+struct SweptPage {
+    /// The name after which the pass continues. `None` if it has ended.
+    next: Option<String>,
+    /// How many records were removed or emptied.
+    cleared: usize,
 }
 
 impl Sweeper {
-    /// Sweeps one page if a sweep is due, after a request for `name`. Ignores errors, since the
-    /// requests report them too.
+    /// Sweeps if a sweep is due, after a request for `name`. Ignores errors, since the requests
+    /// report them too.
     pub(super) async fn run<S: RecordStore>(&self, locks: &Locks<S>, name: &ResourceName) {
         let Some(interval) = S::SWEEP_INTERVAL else {
             return;
         };
-
-        let now = locks.runtime.now();
-        let after = {
-            let mut next = self.next.locked();
-            if now < next.due {
-                return;
-            }
-
-            // Advance the schedule first, so that concurrent requests do not start the same sweep.
-            next.due = now + interval;
-            next.after.clone()
-        };
-
-        let after = after.unwrap_or_else(|| random_prefix(name, locks.runtime.random()).to_owned());
-        let result = locks
-            .runtime
-            .timeout_at(now + SWEEP_TIMEOUT, sweep(locks, &after))
-            .await;
-
-        let took = locks.runtime.now().since(now).min(SWEEP_TIMEOUT);
-        let mut next = self.next.locked();
-        next.due = next.due.max(now + took * PAUSE_FACTOR);
-        let Some(result) = result else {
+        let runtime = &locks.runtime;
+        let Some(mut schedule) = self.start_if_due(runtime, name) else {
             return;
         };
 
-        // After an error or an empty page, `after` is empty, so the next sweep starts from the
-        // first name.
-        let (after, removed_most) = result.unwrap_or_default();
-        next.after = Some(after);
-        // Continue at once: short-lived names may appear faster than one page per second.
-        if removed_most {
-            next.due = now;
+        let mut page_size = PAGE_SIZE;
+        // A sweep would occupy the connection while other clients wait for the release.
+        while !locks.holds_contended(name) && !self.is_stopped.load(Ordering::Relaxed) {
+            let started = runtime.now();
+            let sweep = self.sweep_page(locks, &schedule.after, page_size);
+            let result = Runtime::timeout(PAGE_TIMEOUT, sweep).await;
+
+            // A page that has timed out is repeated later. An error ends the pass.
+            let now = runtime.now();
+            let continues =
+                result.is_some_and(|swept| schedule.advance(swept.unwrap_or_default(), now));
+            if !continues {
+                let pause = (now.since(started) * PAUSE_FACTOR).min(MAX_PAUSE);
+                schedule.due = started + pause.max(interval);
+                break;
+            }
+            page_size = CATCH_UP_PAGE_SIZE;
         }
+
+        *self.schedule.locked() = Some(schedule);
     }
+
+    /// Prevents further sweeps, and waits for a removal in progress. Otherwise processes that exit
+    /// after one short hold would only ever add records.
+    pub(super) async fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
+        drop(self.removal.lock().await);
+    }
+
+    /// Returns the schedule if a sweep is due. No other starts until the caller stores it again.
+    fn start_if_due(&self, runtime: &Runtime, name: &ResourceName) -> Option<Schedule> {
+        let now = runtime.now();
+        let mut stored = self.schedule.locked();
+        let stored = stored.get_or_insert_with(|| Schedule {
+            due: now,
+            after: random_prefix(name, runtime.random()).to_owned(),
+            pass_started: now,
+        });
+        if now < stored.due {
+            return None;
+        }
+
+        let schedule = stored.clone();
+        stored.due = Instant::FAR;
+        Some(schedule)
+    }
+
+    async fn sweep_page<S: RecordStore>(
+        &self,
+        locks: &Locks<S>,
+        after: &str,
+        max_records: usize,
+    ) -> Result<SweptPage, Error> {
+        let request = PageRequest {
+            after,
+            min_free_age: FREE_RECORD_TTL,
+            max_records,
+            max_scanned: MAX_SCANNED,
+        };
+        let page = locks.store.list(request).await?;
+
+        let removed = self.remove_old(locks, &page.records).await;
+        let emptied = empty_expired(locks, &page.records).await;
+        Ok(SweptPage {
+            next: page.next,
+            cleared: removed + emptied,
+        })
+    }
+
+    /// Removes the records that have been free for long enough, and returns their number.
+    async fn remove_old<S: RecordStore>(
+        &self,
+        locks: &Locks<S>,
+        records: &[(String, Stored)],
+    ) -> usize {
+        let is_old = |stored: &Stored| {
+            stored.text.is_empty() && stored.now.since(stored.time_base) >= FREE_RECORD_TTL
+        };
+        let old: Vec<_> = records
+            .iter()
+            .filter(|(_, stored)| is_old(stored))
+            .map(|(name, stored)| (name.as_str(), stored.version))
+            .collect();
+        if old.is_empty() {
+            return 0;
+        }
+
+        // A record that cannot be removed must not keep the pass from those after it.
+        let _removal = self.removal.lock().await;
+        locks.store.remove(&old).await.map_or(0, |()| old.len())
+    }
+}
+
+impl Schedule {
+    /// Moves past a page. Returns true if the next page follows without a pause.
+    fn advance(&mut self, swept: SweptPage, now: Instant) -> bool {
+        let Some(next) = swept.next else {
+            self.after.clear();
+            self.pass_started = now;
+            return false;
+        };
+
+        self.after = next;
+        swept.cleared > PAGE_SIZE / 2 || now.since(self.pass_started) > PASS_TIME_LIMIT
+    }
+}
+
+/// Empties the records whose claims have all expired, so that a later pass removes them. Returns
+/// their number. Each lock with a cooldown leaves such a record, so there may be many.
+async fn empty_expired<S: RecordStore>(locks: &Locks<S>, records: &[(String, Stored)]) -> usize {
+    let expired: Vec<_> = records
+        .iter()
+        .filter(|(_, stored)| has_expired(stored))
+        .filter_map(|(name, stored)| Some((ResourceName::stored(name).ok()?, stored)))
+        .collect();
+    let max_writes = if locks.store.scheduler().is_some() {
+        CATCH_UP_PAGE_SIZE
+    } else {
+        MAX_UNBATCHED_WRITES
+    };
+
+    let mut emptied = 0;
+    for chunk in expired.chunks(max_writes) {
+        let writes = chunk
+            .iter()
+            .map(|(name, stored)| locks.write(name, stored, "", &[]));
+        let results = join_all(writes).await;
+        emptied += results
+            .iter()
+            .filter(|result| matches!(result, Ok(Write::Done(_))))
+            .count();
+    }
+    emptied
+}
+
+fn has_expired(stored: &Stored) -> bool {
+    if stored.text.is_empty() {
+        return false;
+    }
+    // An unreadable record is reported to the clients that use its lock.
+    let Ok(mut record) = text::read(stored) else {
+        return false;
+    };
+
+    record.settle(stored.now, &mut Tokens::of_next_write());
+    record.is_idle()
 }
 
 /// Removes the record of a free lock at once; see [`Engine::discard`](crate::engine::Engine::discard).
@@ -111,42 +253,28 @@ fn random_prefix(name: &ResourceName, random: u64) -> &str {
     &name[..ends[random as usize % ends.len()]]
 }
 
-/// Sweeps the page after `after`. Returns its last name, and whether most records were removed.
-async fn sweep<S: RecordStore>(locks: &Locks<S>, after: &str) -> Result<(String, bool), Error> {
-    let records = locks.store.list(after).await?;
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    let is_old = |stored: &Stored| {
-        stored.text.is_empty() && stored.now.since(stored.time_base) >= FREE_RECORD_TTL
-    };
-    let old = records.iter().filter(|(_, stored)| is_old(stored));
-    let old: Vec<_> = old
-        .map(|(name, stored)| (name.as_str(), stored.version))
-        .collect();
-    if !old.is_empty() {
-        locks.store.remove(&old).await?;
-    }
-
-    // A record whose claims have all expired is emptied now, and removed by a later sweep.
-    for (name, stored) in records.iter().filter(|(_, stored)| !stored.text.is_empty()) {
-        // An unreadable record is reported to the clients that use its lock.
-        let Ok(resource) = ResourceName::stored(name) else {
-            continue;
+    #[test]
+    fn overdue_pass_does_not_pause_until_its_end() {
+        let start = Instant::from_nanos(0);
+        let late = start + PASS_TIME_LIMIT * 2;
+        let mut schedule = Schedule {
+            due: start,
+            after: String::new(),
+            pass_started: start,
         };
-        let Ok(mut record) = text::read(stored) else {
-            continue;
+        let young_page = || SweptPage {
+            next: Some("order:1".into()),
+            cleared: 0,
         };
 
-        record.settle(stored.now, &mut Tokens::of_next_write());
-        if record.is_idle() {
-            locks.write(&resource, stored, "", &[]).await?;
-        }
+        assert!(!schedule.advance(young_page(), start));
+        assert!(schedule.advance(young_page(), late));
+        assert!(!schedule.advance(SweptPage::default(), late));
+        assert_eq!(schedule.after, "");
+        assert!(!schedule.advance(young_page(), late));
     }
-
-    Ok((
-        records
-            .last()
-            .map(|(name, _)| name.clone())
-            .unwrap_or_default(),
-        old.len() * 2 > records.len(),
-    ))
 }

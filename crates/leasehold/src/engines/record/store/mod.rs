@@ -8,6 +8,7 @@
 //! mutex, another library's lock, or another program's Kubernetes Lease.
 
 mod notification;
+mod page;
 mod queue_limit;
 mod stored;
 #[cfg(all(test, unix, feature = "_servers"))]
@@ -15,6 +16,7 @@ pub(crate) mod tests;
 pub(crate) mod text;
 
 pub(crate) use notification::Notification;
+pub(crate) use page::{Page, PageRequest};
 pub(crate) use queue_limit::QueueLimit;
 pub(crate) use stored::{Stored, TIME_ZERO};
 
@@ -195,12 +197,8 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         }
     }
 
-    /// Reads the next page of records after `after` in name order, including free ones. The page is
-    /// empty if there are no more.
-    fn list(
-        &self,
-        after: &str,
-    ) -> impl Future<Output = Result<Vec<(String, Stored)>, Error>> + Send;
+    /// Reads the next page of records, which may include free ones.
+    fn list(&self, request: PageRequest<'_>) -> impl Future<Output = Result<Page, Error>> + Send;
 
     /// Reads the records that no longer have the given versions. Used by waiters that poll.
     fn load_changed(

@@ -170,7 +170,8 @@ impl<D: BatchDatabase> Batcher<D> {
         self.links.get_or_open(self.main_connection())
     }
 
-    /// The connection for polls. A client with several locks has one that carries no renewals.
+    /// The connection for polls, listings and sweeps. A client with several locks has one that
+    /// carries no renewals.
     pub(crate) fn polling_link(&self) -> &Link<D::Session> {
         if self.links.is_open(1) {
             self.links.get_or_open(1)

@@ -17,7 +17,7 @@ use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
 use crate::engines::record::store::text;
 use crate::engines::record::store::{
-    Change, EditSupport, Notification, RecordStore, Stored, Write,
+    Change, EditSupport, Notification, Page, PageRequest, RecordStore, Stored, Write,
 };
 use crate::engines::redis::transport::connection::Connection;
 use crate::engines::redis::transport::node::IO_TIMEOUT;
@@ -517,9 +517,9 @@ impl RecordStore for RedisRecords {
         }
     }
 
-    async fn list(&self, _: &str) -> Result<Vec<(String, Stored)>, Error> {
+    async fn list(&self, _: PageRequest<'_>) -> Result<Page, Error> {
         // Locks are listed from the clients' registries instead.
-        Ok(Vec::new())
+        Ok(Page::default())
     }
 
     fn on_timeout(&self, _: &ResourceName) {
