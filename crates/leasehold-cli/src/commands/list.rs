@@ -8,12 +8,21 @@ use crate::output::stderr::print_message;
 use crate::output::stdout::{print, print_json};
 use crate::output::view::{self, LockView};
 use crate::store::client::{choose_store, request_once};
-use leasehold::Client;
+use leasehold::{Client, Error, Inspection};
+use std::pin::pin;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// A listing on an unresponsive store fails sooner than this.
+const SLOW_NOTE_DELAY: Duration = Duration::from_secs(3);
 
 /// Prints all locks whose name matches.
 pub fn list(args: List) -> Result<Code, Fault> {
     let store = choose_store(&args.store.to_options())?;
-    let mut locks = request_once(store.connect_read_only(), Client::list)?;
+    let slow_note = store.slow_listing_cause().filter(|_| !args.store.quiet);
+    let mut locks = request_once(store.connect_read_only(), async |client| {
+        read_locks(client, slow_note).await
+    })?;
     if let Some(pattern) = &args.pattern {
         locks.retain(|lock| glob_match(pattern, lock.resource.as_str()));
     }
@@ -32,4 +41,17 @@ pub fn list(args: List) -> Result<Code, Fault> {
     }
 
     Ok(exit::OK)
+}
+
+/// Lists the locks, and prints `slow_note` if that takes long.
+async fn read_locks(client: &Client, slow_note: Option<&str>) -> Result<Vec<Inspection>, Error> {
+    let mut listing = pin!(client.list());
+    if let Ok(listed) = timeout(SLOW_NOTE_DELAY, &mut listing).await {
+        return listed;
+    }
+
+    if let Some(note) = slow_note {
+        print_message(format_args!("still listing: {note}"));
+    }
+    listing.await
 }

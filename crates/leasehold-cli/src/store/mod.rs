@@ -282,6 +282,19 @@ impl Store {
             .is_some_and(|scheme| scheme.is_redis() && scheme != Scheme::Redlock)
     }
 
+    /// Explains a slow listing, on a store whose clients must read the records of free locks.
+    pub fn slow_listing_cause(&self) -> Option<&'static str> {
+        match self.scheme()? {
+            Scheme::Objects => Some(
+                "object storage keeps an object for each free lock; a lifecycle rule can delete old ones",
+            ),
+            Scheme::ZooKeeper => {
+                Some("ZooKeeper keeps the znode of each free lock for ten minutes")
+            }
+            _ => None,
+        }
+    }
+
     /// Connects.
     ///
     /// # Errors

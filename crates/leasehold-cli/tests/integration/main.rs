@@ -61,10 +61,13 @@ mod shared_store;
 mod shell_setups;
 mod shell_warnings;
 mod signals;
+mod slow_list;
 #[cfg(feature = "_servers")]
 mod stores;
 mod support;
 mod terminal;
+#[cfg(all(target_os = "linux", feature = "_servers"))]
+mod time_namespaces;
 mod top;
 #[cfg(feature = "_servers")]
 mod url_file;

@@ -1,0 +1,59 @@
+//! Containers with their own time namespaces share the clock of a local file.
+
+use crate::support::{TestDir, code};
+use leasehold_testkit::tool::Tool;
+use std::time::Duration;
+
+/// Runs the CLI in a new time namespace, whose clock is `offset` seconds ahead of the host's.
+fn run_in_container(dir: &TestDir, offset: i32, args: &[&str]) -> i32 {
+    Tool::UserNamespaces.require();
+    let offset = format!("--boottime={offset}");
+    let mut command = dir.command("unshare", &["--map-root-user", "--time", "--fork", &offset]);
+    command.arg(env!("CARGO_BIN_EXE_leasehold")).args(args);
+    code(&command.output().unwrap())
+}
+
+#[test]
+fn container_takes_expired_lock_at_first_attempt() {
+    let dir = TestDir::new();
+    let offsets = [0, 86_400, -10];
+    for offset in offsets {
+        let acquire = ["acquire", &format!("job:{offset}"), "--ttl", "4s"];
+        assert_eq!(code(&dir.output(&acquire)), 0);
+    }
+    std::thread::sleep(Duration::from_secs(5));
+
+    for offset in offsets {
+        let run = [
+            "run",
+            &format!("job:{offset}"),
+            "--wait",
+            "0s",
+            "--",
+            "true",
+        ];
+        assert_eq!(run_in_container(&dir, offset, &run), 0, "{offset}");
+    }
+}
+
+#[test]
+fn container_whose_clock_is_ahead_respects_a_lease() {
+    let dir = TestDir::new();
+    assert_eq!(
+        run_in_container(&dir, 0, &["acquire", "job", "--ttl", "10m"]),
+        0
+    );
+
+    let run = [
+        "run",
+        "job",
+        "--wait",
+        "0s",
+        "--busy-exit",
+        "9",
+        "--",
+        "true",
+    ];
+
+    assert_eq!(run_in_container(&dir, 86_400, &run), 9);
+}
