@@ -1,5 +1,8 @@
 //! The rules of Leasehold: which claim may hold a resource, and for how long.
 //!
+//! **This crate is internal.** Depend on [`leasehold`](https://docs.rs/leasehold) instead. Only the
+//! items that it re-exports are a stable API; all others may change in any minor release.
+//!
 //! A **resource** is a name that processes lock. A **claim** is one attempt to acquire *k* of the
 //! resource's *n* **permits**, and has a fresh 128-bit id. Claims queue in arrival order, and the
 //! **holders** are the longest prefix of the queue whose permits fit. A **grant** comes with a

@@ -1,5 +1,8 @@
 //! The Redis protocol of Leasehold without I/O: key names, Lua scripts, requests and replies.
 //!
+//! **This crate is internal**, and its API may change in any minor release. Depend on
+//! [`leasehold`](https://docs.rs/leasehold) instead.
+//!
 //! A connection sends a [`Call`] as `EVALSHA` and decodes a [`Reply`], which the outcome types
 //! parse. The library and the simulator share this crate, so the simulator runs the code that
 //! ships.
