@@ -52,6 +52,7 @@ jobs:
         with:
           go-version-file: clients/go/dev/go.mod
           cache: false
+      - uses: ./.github/actions/install-rust
       - run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
       - run: cargo xtask dist
       - name: Collect the files of all platforms
@@ -261,6 +262,40 @@ jobs:
               npm publish "./tarballs/$package-$version.tgz" --tag "$tag"
             fi
           done
+
+  image:
+    needs: [test, long, linux, macos]
+    runs-on: ubuntu-24.04
+    environment: release
+    permissions:
+      packages: write
+    steps:
+      - uses: actions/download-artifact@v8
+        with:
+          name: linux
+      - name: Build the image for both processors. It only copies files, so it needs no emulator
+        run: |
+          tar -xzf leasehold-image.tar.gz
+          buildah manifest create leasehold
+          for processor in amd64 arm64; do
+            buildah build --platform "linux/$processor" --tag "leasehold-$processor" \
+              --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" image
+            buildah manifest add leasehold "containers-storage:localhost/leasehold-$processor"
+          done
+      - name: Try it
+        run: podman run --rm --pull never --env LEASEHOLD_URL=sqlite:/dev/shm/locks.db leasehold-amd64 run x -- leasehold --version
+      - name: Publish it, and move `latest` unless this is a release candidate
+        if: github.event_name == 'push'
+        run: |
+          image=ghcr.io/${GITHUB_REPOSITORY,,}
+          version=${GITHUB_REF_NAME#v}
+          buildah login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<< "$TOKEN"
+          buildah manifest push --all leasehold "docker://$image:$version"
+          if [[ $version != *-* ]]; then
+            buildah manifest push --all leasehold "docker://$image:latest"
+          fi
+        env:
+          TOKEN: ${{ github.token }}
 
   files:
     needs: [test, long, linux, macos, tarballs]

@@ -32,8 +32,7 @@ runs:
       with:
         go-version-file: clients/go/dev/go.mod
         cache-dependency-path: clients/go/**/go.sum
-    - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt
-      shell: bash
+    - uses: ./.github/actions/install-rust
     - uses: Swatinem/rust-cache@v2
       with:
         shared-key: ${{ inputs.cache }}
