@@ -9,6 +9,7 @@ mod docs;
 mod mutants;
 mod processes;
 mod python;
+mod release;
 mod sim;
 mod test;
 mod tidy;
@@ -51,6 +52,8 @@ enum Task {
     Wheel,
     /// Builds the files of a release for Linux and Windows: archives, wheels, jars, npm packages and an image's content.
     Dist,
+    /// Prepares a release: writes its version, its owner or both into the manifests and documents.
+    Release(release::ReleaseOptions),
     /// Checks the documents: the tests that they name, and their commands.
     Docs,
     /// Fails if a file is not formatted.
@@ -73,6 +76,7 @@ fn main() -> ExitCode {
         }
         Task::Wheel => python::build_wheel(&root),
         Task::Dist => dist::run(&root),
+        Task::Release(options) => release::run(&root, &options).map(|()| true),
         Task::Docs => docs::run(&root),
         Task::FmtCheck => Command::new(cargo())
             .args(["fmt", "--all", "--check"])

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
 const IGNORED_DIRS: [&str; 7] = [
     "target",
@@ -86,6 +87,30 @@ pub fn text_files(root: &Path) -> std::io::Result<Vec<TextFile>> {
         }
     }
     files.sort_by(|a, b| a.path.cmp(&b.path));
+    Ok(files)
+}
+
+/// Returns the text files that Git tracks, without symlinks.
+///
+/// # Errors
+/// Fails outside of a Git repository.
+pub fn tracked_text_files(root: &Path) -> std::io::Result<Vec<TextFile>> {
+    let mut git = Command::new("git");
+    git.args(["ls-files", "-z"]).current_dir(root);
+    let listed = git.stderr(Stdio::inherit()).output()?;
+    if !listed.status.success() {
+        return Err(std::io::Error::other("`git ls-files` failed"));
+    }
+
+    let mut files = Vec::new();
+    for name in String::from_utf8_lossy(&listed.stdout).split_terminator('\0') {
+        let path = root.join(name);
+        if !path.is_symlink()
+            && let Ok(text) = fs::read_to_string(path)
+        {
+            files.push(TextFile::new(name, text));
+        }
+    }
     Ok(files)
 }
 

@@ -1,0 +1,137 @@
+//! Replaces the version wherever it means this release, and not an earlier one or a dependency.
+
+use super::workspace_field;
+use crate::tree::TextFile;
+use std::io;
+
+/// The end of a path, and a text in such files in which `{}` stands for the version.
+const PLACES: [(&str, &str); 15] = [
+    ("Cargo.toml", "[workspace.package]\nversion = \"{}\""),
+    ("Cargo.toml", "/leasehold\", version = \"{}\""),
+    ("Cargo.toml", "/leasehold-core\", version = \"{}\""),
+    ("Cargo.toml", "/leasehold-wire\", version = \"{}\""),
+    // A package from a registry has its `source` between these lines.
+    ("Cargo.lock", "version = \"{}\"\ndependencies"),
+    ("go.mod", "/leasehold/clients/go v{}"),
+    ("java/pom.xml", "\n  <version>{}<"),
+    ("pom.xml", "</artifactId>\n    <version>{}<"),
+    ("node/package.json", "\"version\": \"{}\""),
+    ("node/package-lock.json", "\n  \"version\": \"{}\""),
+    (
+        "node/package-lock.json",
+        "\"leasehold-lock\",\n      \"version\": \"{}\"",
+    ),
+    ("node/src/session.ts", "leasehold-lock@{}"),
+    ("python/pyproject.toml", "\nversion = \"{}\""),
+    (".md", "</artifactId>\n  <version>{}<"),
+    ("protocol.md", "\"agent\":\"{}\""),
+];
+
+/// Accepts a version that Cargo, Go, Maven, npm and pip all understand.
+pub(super) fn parse(version: &str) -> Result<String, String> {
+    let is_number = |text: &str| {
+        text.parse()
+            .is_ok_and(|number: u32| number.to_string() == text)
+    };
+    let (release, candidate) = version.split_once("-rc.").unwrap_or((version, "0"));
+
+    let has_three_numbers = release.split('.').count() == 3 && release.split('.').all(is_number);
+    if has_three_numbers && is_number(candidate) {
+        return Ok(version.into());
+    }
+    Err("expected a version such as 1.2.0 or 1.2.0-rc.1".into())
+}
+
+/// Sets the version, and names the unreleased sections of the changelog and upgrade page after it.
+pub(super) fn set(files: &mut [TextFile], new: &str) -> io::Result<()> {
+    let old = workspace_field(files, "version")?;
+    if old == new {
+        return Ok(());
+    }
+
+    for (suffix, pattern) in PLACES {
+        let from = pattern.replace("{}", &old);
+        if !replace(files, suffix, &from, &pattern.replace("{}", new)) {
+            return Err(io::Error::other(format!(
+                "no {suffix} contains {from:?}: correct the file, or `PLACES` in {}",
+                file!()
+            )));
+        }
+    }
+
+    // These headings are missing until the first change after a release.
+    replace(
+        files,
+        "CHANGELOG.md",
+        "## Unreleased\n",
+        &format!("## {new}\n"),
+    );
+    replace(
+        files,
+        "upgrading.md",
+        " to the next release\n",
+        &format!(" to {new}\n"),
+    );
+
+    // Links follow the upgrade page's heading. GitHub leaves the dots out of an anchor.
+    let anchor = format!("-to-{})", new.replace('.', ""));
+    replace(files, ".md", "-to-the-next-release)", &anchor);
+    Ok(())
+}
+
+/// Replaces a text in the files whose path ends with `suffix`. Returns true if one contained it.
+fn replace(files: &mut [TextFile], suffix: &str, from: &str, to: &str) -> bool {
+    let mut found = false;
+    for file in files.iter_mut().filter(|file| file.ends_with(suffix)) {
+        found |= file.text.contains(from);
+        file.text = file.text.replace(from, to);
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree;
+
+    const CURRENT: &str = env!("CARGO_PKG_VERSION");
+
+    #[test]
+    fn dependencies_and_history_keep_their_version() {
+        let others = [
+            TextFile::new("Cargo.lock", format!("version = \"{CURRENT}\"\nsource")),
+            TextFile::new(
+                "pom.xml",
+                format!("</artifactId>\n      <version>{CURRENT}<"),
+            ),
+            TextFile::new("CHANGELOG.md", format!("## Unreleased\n## {CURRENT}\n")),
+        ];
+        let mut files = [&others[..], &tree::text_files(&tree::root()).unwrap()].concat();
+
+        set(&mut files, "0.999.0").unwrap();
+
+        assert_eq!(workspace_field(&files, "version").unwrap(), "0.999.0");
+        assert_eq!(files[0].text, others[0].text);
+        assert_eq!(files[1].text, others[1].text);
+        assert_eq!(files[2].text, format!("## 0.999.0\n## {CURRENT}\n"));
+    }
+
+    #[test]
+    fn manifest_with_another_version_is_an_error() {
+        let mut files = tree::text_files(&tree::root()).unwrap();
+        replace(&mut files, "pyproject.toml", CURRENT, "0.0.1");
+
+        let error = set(&mut files, "0.999.0").unwrap_err();
+
+        assert!(error.to_string().contains("pyproject.toml"), "{error}");
+    }
+
+    #[test]
+    fn malformed_version_is_rejected() {
+        assert!(parse("1.20.0").is_ok());
+        assert!(parse("1.2.0-rc.1").is_ok());
+        for version in ["", "1.2", "v1.2.0", "1.02.0", "1.2.0.0", "1.2.0-rc."] {
+            assert!(parse(version).is_err(), "{version}");
+        }
+    }
+}
