@@ -20,6 +20,9 @@ jobs:
           - lints
           - builds
           - install
+          - arm64
+          - api
+          - release
           - conformance
           - contention
           - verify

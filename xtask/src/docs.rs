@@ -35,6 +35,16 @@ pub struct Check {
     pub failure: Option<String>,
 }
 
+impl Check {
+    /// Returns a check that shows the end of the command's output, unless it has `passed`.
+    pub fn of_command(name: &str, outcome: &processes::Outcome, passed: bool) -> Check {
+        Check {
+            name: name.into(),
+            failure: (!passed).then(|| format!("failed{}", outcome.tail())),
+        }
+    }
+}
+
 /// Checks the documents, and prints the failures. Returns true if there are none.
 ///
 /// # Errors

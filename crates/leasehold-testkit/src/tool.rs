@@ -39,6 +39,8 @@ pub enum Tool {
     UserNamespaces,
     NetworkTools,
     Wine,
+    Qemu,
+    Buildah,
     Micromamba,
     Python,
     PythonPackages,

@@ -14,7 +14,9 @@ use std::process::Command;
 use std::{env, fs, io};
 
 /// The Linux architectures of a release, each with its name in container images.
-const ARCHES: [(&str, &str); 2] = [("x86_64", "amd64"), ("aarch64", "arm64")];
+const ARCHES: [(&str, &str); 2] = [("x86_64", "amd64"), ARM64];
+
+pub const ARM64: (&str, &str) = ("aarch64", "arm64");
 
 const MAX_BINARY_BYTES: u64 = 25_000_000;
 
@@ -38,9 +40,8 @@ pub fn run(root: &Path) -> io::Result<bool> {
     let docs_dir = tempfile::tempdir()?;
     write_docs(root, &host_binary, docs_dir.path())?;
 
-    // Pack each Linux binary as an archive and a wheel, and copy it for the container image.
-    let image = folder.join("image");
-    for (arch, image_arch) in ARCHES {
+    // Pack each Linux binary as an archive and a wheel.
+    for (arch, _) in ARCHES {
         let binary = binary_path(root, arch);
         let out_dir = if binary == host_binary {
             folder.clone()
@@ -54,9 +55,6 @@ pub fn run(root: &Path) -> io::Result<bool> {
         )?;
         python::pack(root, &binary, &wheel_tags(arch), &out_dir)?;
         write_checksums(&out_dir)?;
-        fs::create_dir_all(image.join(image_arch))?;
-        fs::copy(binary, image.join(image_arch).join("leasehold"))?;
-        write_checksum(&image.join(image_arch), "leasehold")?;
     }
     let linux = |(arch, _)| (format!("linux-{arch}"), binary_path(root, arch));
     let mut binaries = Vec::from(ARCHES.map(linux));
@@ -65,10 +63,25 @@ pub fn run(root: &Path) -> io::Result<bool> {
         pack_windows(root, &other_dir(&folder))?,
     ));
     clients::pack(root, &binaries, docs_dir.path(), &folder)?;
-    write_licences(root, &image)?;
-    fs::write(image.join("Containerfile"), CONTAINERFILE)?;
-    write_checksum(&image, "Containerfile")?;
+    write_image_context(root, &ARCHES, &folder.join("image"))?;
     Ok(true)
+}
+
+/// Writes the files from which the container image is built to `folder`.
+///
+/// # Errors
+/// Fails unless the binaries of `arches` have been built.
+pub fn write_image_context(root: &Path, arches: &[(&str, &str)], folder: &Path) -> io::Result<()> {
+    for (arch, image_arch) in arches {
+        let binary_dir = folder.join(image_arch);
+        fs::create_dir_all(&binary_dir)?;
+        fs::copy(binary_path(root, arch), binary_dir.join("leasehold"))?;
+        write_checksum(&binary_dir, "leasehold")?;
+    }
+
+    write_licences(root, folder)?;
+    fs::write(folder.join("Containerfile"), CONTAINERFILE)?;
+    write_checksum(folder, "Containerfile")
 }
 
 /// Artifacts for other platforms go here, since `pip install target/dist/*.whl` rejects them.

@@ -123,18 +123,21 @@ pub enum Lane {
 const CPU_BOUND: [&str; 3] = ["cross_process", "kinds", "page"];
 
 /// These groups only compute, and their result does not depend on real time.
-const BACKGROUND: [&str; 6] = [
+const BACKGROUND: [&str; 8] = [
+    "api",
     "builds",
     CROWDS,
     "features",
     "macos",
+    "release",
     "simulation",
     "windows-lints",
 ];
 
 /// These groups compare speeds, renew hundreds of leases a second, or start so many processes that
 /// other groups would lose their leases.
-const EXCLUSIVE: [&str; 9] = [
+const EXCLUSIVE: [&str; 10] = [
+    "arm64",
     "chaos",
     "faults",
     "performance",
@@ -197,6 +200,12 @@ pub enum Kind {
     Windows(WindowsSuite),
     /// Runs the network test briefly, with its negative controls and scripted faults.
     Chaos,
+    /// Runs the shipped arm64 binary and the container image in a virtual machine.
+    Arm64,
+    /// Compares the library's API with that of the last release.
+    Api,
+    /// Lints the result of `cargo xtask release`.
+    PreparedRelease,
 }
 
 /// A filter over the tests of the test binaries.
@@ -407,6 +416,7 @@ fn long_groups() -> Vec<Group> {
         under_wine("windows/clients", WindowsSuite::Clients),
         Group::new("chaos", Kind::Chaos, Needs::for_all_tests(&network)),
     ];
+    groups.extend(release_groups());
     groups.extend(LONG_ONLY.map(Group::for_module));
     groups.extend(LONG_CLIENTS.iter().map(Group::for_client));
 
@@ -453,6 +463,19 @@ fn long_groups() -> Vec<Group> {
         Needs::for_all_tests(&[Tool::OracleMysql8]),
     ));
     groups
+}
+
+/// Returns the groups that check what a release ships.
+fn release_groups() -> [Group; 3] {
+    let guest =
+        Needs::for_all_tests(&[Tool::PythonPackages, Tool::Redis, Tool::Qemu, Tool::Buildah]);
+    let linters = Needs::for_all_tests(&[Tool::Python, Tool::Go, Tool::Maven, Tool::Node]);
+
+    [
+        Group::new("arm64", Kind::Arm64, guest),
+        Group::new("api", Kind::Api, Needs::default()),
+        Group::new("release", Kind::PreparedRelease, linters),
+    ]
 }
 
 /// A project whose files `test_NAME.py` are the groups `prefix/NAME`.
@@ -558,6 +581,7 @@ mod tests {
             [
                 &["builds", "features", "windows-lints", "macos"][..],
                 &["windows/library", "windows/cli", "windows/clients", "chaos"],
+                &["arm64", "api", "release"],
                 &LONG_ONLY,
                 &LONG_CLIENTS.map(|client| client.name),
                 &mysql,

@@ -1,4 +1,4 @@
-//! Builds the binaries of earlier releases from the Git history, for the mixed-fleet tests.
+//! Provides the sources and binaries of earlier releases from the Git history.
 
 use crate::processes::must_run;
 use crate::{cargo, tree};
@@ -39,18 +39,20 @@ pub fn binaries(root: &Path) -> io::Result<Vec<(String, PathBuf)>> {
     Ok(binaries)
 }
 
+/// Writes the source of the last release to `folder`.
+///
+/// # Errors
+/// Fails if its commit is missing from the history.
+pub fn unpack_latest(root: &Path, folder: &Path) -> io::Result<()> {
+    let [.., (_, commit)] = RELEASES;
+    fs::create_dir_all(folder)?;
+    unpack(root, commit, folder)
+}
+
 /// All releases share `target`, so that a dependency which has not changed is compiled once.
 fn build_release(root: &Path, commit: &str, target: &Path, binary: &Path) -> io::Result<()> {
     let source = tempfile::tempdir()?;
-    let archive = source.path().join("source.tar");
-    let mut pack = Command::new("git");
-    pack.args(["archive", "--output"]).arg(&archive).arg(commit);
-    must_run(pack.current_dir(root))?;
-
-    // With their old timestamps, Cargo would take the files for those of the previous build.
-    let mut unpack = Command::new("tar");
-    unpack.args(["--touch", "-xf"]).arg(&archive);
-    must_run(unpack.current_dir(&source))?;
+    unpack(root, commit, source.path())?;
 
     let mut build = Command::new(cargo());
     build.args(["build", "--locked", "--package", "leasehold-cli"]);
@@ -59,4 +61,16 @@ fn build_release(root: &Path, commit: &str, target: &Path, binary: &Path) -> io:
 
     fs::create_dir_all(binary.parent().expect("the binary is in a folder"))?;
     fs::rename(target.join("debug/leasehold"), binary)
+}
+
+fn unpack(root: &Path, commit: &str, folder: &Path) -> io::Result<()> {
+    let archive = folder.join("source.tar");
+    let mut pack = Command::new("git");
+    pack.args(["archive", "--output"]).arg(&archive).arg(commit);
+    must_run(pack.current_dir(root))?;
+
+    // With their old timestamps, Cargo would take the files for those of the previous build.
+    let mut unpack = Command::new("tar");
+    unpack.args(["--touch", "-xf"]).arg(&archive);
+    must_run(unpack.current_dir(folder))
 }

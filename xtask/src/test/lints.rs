@@ -49,11 +49,6 @@ impl GroupRun<'_> {
 
     fn check_command(&mut self, name: &str, mut command: Command) -> io::Result<Check> {
         let outcome = self.execute(command.current_dir(self.setup.root))?;
-
-        let failure = (!outcome.success()).then(|| format!("failed{}", outcome.tail()));
-        Ok(Check {
-            name: name.into(),
-            failure,
-        })
+        Ok(Check::of_command(name, &outcome, outcome.success()))
     }
 }

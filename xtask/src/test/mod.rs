@@ -1,5 +1,7 @@
 //! `cargo xtask test`: runs all tests in one command, even on a fresh machine.
 
+mod api;
+mod arm64;
 mod binaries;
 mod clients;
 mod combinations;
@@ -11,6 +13,7 @@ mod libtest;
 mod lints;
 pub mod needs;
 mod parts;
+mod prepared_release;
 mod progress;
 mod report;
 mod runner;

@@ -12,7 +12,7 @@ pub struct Part {
 }
 
 /// `.github/workflows/long.yml` has one job for each.
-pub const PARTS: [Part; 29] = [
+pub const PARTS: [Part; 32] = [
     Part {
         name: "lints",
         description: "Clippy for each feature alone and for Windows, and a type-check for macOS",
@@ -27,6 +27,21 @@ pub const PARTS: [Part; 29] = [
         name: "install",
         description: "the packaged crates, the wheel, and `pip install` from Git",
         groups: &["install"],
+    },
+    Part {
+        name: "arm64",
+        description: "the shipped binary and the container image in QEMU, with reboots and power cuts",
+        groups: &["arm64"],
+    },
+    Part {
+        name: "api",
+        description: "the Rust library's API against that of the last release",
+        groups: &["api"],
+    },
+    Part {
+        name: "release",
+        description: "the lints on the result of `cargo xtask release`",
+        groups: &["release"],
     },
     Part {
         name: "conformance",

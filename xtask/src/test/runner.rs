@@ -95,6 +95,7 @@ impl GroupRun<'_> {
             Kind::DocTests => return self.run_doc_tests(),
             Kind::Python(folder, tests) => return self.run_python(folder, tests),
             Kind::Windows(suite) => return self.run_windows(*suite),
+            Kind::Arm64 => return self.run_arm64(),
             Kind::Chaos => return self.run_pytest(self.pytest_command("suites")?.arg("chaos")),
             Kind::Client(client) => return self.run_client(client),
             Kind::Completions => self.check_completions()?,
@@ -109,6 +110,8 @@ impl GroupRun<'_> {
                 ]
                 .concat()
             }
+            Kind::Api => self.check_api()?,
+            Kind::PreparedRelease => self.check_prepared_release()?,
             Kind::Features => self.lint_features()?,
             Kind::WindowsLints => vec![self.lint_for_windows()?],
             Kind::Macos => vec![self.check_for_macos()?],

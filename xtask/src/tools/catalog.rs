@@ -83,6 +83,19 @@ done"#;
 
 const USER_NAMESPACES_PROBE: &str = "unshare --map-root-user --pid --fork --mount-proc true";
 
+const QEMU_PROBE: &str =
+    "command -v qemu-system-aarch64 && command -v cpio && command -v mkfs.ext4 &&
+command -v socat && command -v apt-get && test -f /usr/share/keyrings/debian-archive-keyring.gpg";
+
+/// The emulator, and the tools that download, assemble and connect its guest.
+const QEMU_PACKAGES: [&str; 5] = [
+    "qemu-system-arm",
+    "cpio",
+    "debian-archive-keyring",
+    "e2fsprogs",
+    "socat",
+];
+
 /// The variable that replaces the system's Redis server in the tests.
 const REDIS_SERVER_ENV: &str = "LEASEHOLD_REDIS_SERVER";
 
@@ -279,6 +292,8 @@ pub fn recipe(tool: Tool) -> Recipe {
             "command -v wine && test -f /usr/lib/wine/wine64-preloader",
             &["wine", "wine64", "wine64-preloader"],
         ),
+        Tool::Qemu => apt("QEMU for arm64", QEMU_PROBE, &QEMU_PACKAGES),
+        Tool::Buildah => apt("Buildah", "command -v buildah", &["buildah"]),
         Tool::Micromamba => manual(
             "micromamba",
             "command -v micromamba",
