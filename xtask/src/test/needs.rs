@@ -81,9 +81,10 @@ pub fn of_rust_group(name: &str) -> Needs {
         }
         "ageing" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Faketime]],
         "tls" => &[&DEBIAN_STORES, &[Openssl]],
-        "conformance" | "kinds" | "mixed_fleet" | "network" | "read_only" | "stores" | "verify" => {
+        "conformance" | "kinds" | "network" | "read_only" | "stores" | "verify" => {
             &[&DEBIAN_STORES, &CLOUD_STORES]
         }
+        "mixed_fleet" => &[&DEBIAN_STORES, &CLOUD_STORES, &[UserNamespaces]],
         "verify_restarts" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Galera, Pgbouncer]],
         _ => &[],
     };

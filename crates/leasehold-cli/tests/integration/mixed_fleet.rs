@@ -5,6 +5,7 @@ use crate::support::server::Server;
 use crate::support::{TestDir, wait_for, wait_for_file};
 use leasehold_testkit::postgres::PostgresServer;
 use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::tool::Tool;
 use serde_json::json;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -114,7 +115,8 @@ release!(v0_6_0 in "LEASEHOLD_RELEASE_3511202B":
     nested_run_joins_across_versions,
     semaphore_keeps_limit_after_old_reader_or_mutex,
     ticket_has_one_worker_across_versions,
-    versions_share_a_busy_semaphore
+    versions_share_a_busy_semaphore,
+    versions_in_one_container_share_its_clock
 );
 
 fn versions_take_turns_on_redis(old: &str) {
@@ -294,6 +296,21 @@ fn nested_run_joins_across_versions(old: &str) {
         let output = run.env("LEASEHOLD_URL", url).output().unwrap();
 
         assert_eq!(output.stdout, b"joined\n", "{output:?}");
+    }
+}
+
+fn versions_in_one_container_share_its_clock(old: &str) {
+    const SCRIPT: &str = r#"eval "$("$0" acquire job)" && "$1" renew job --claim "$claim""#;
+    Tool::UserNamespaces.require();
+
+    for programs in [[old, NEW_BINARY], [NEW_BINARY, old]] {
+        let dir = TestDir::new();
+        let mut container = dir.command("unshare", &["--map-root-user", "--time", "--fork"]);
+        container.args(["sh", "-c", SCRIPT]).args(programs);
+
+        let output = container.output().unwrap();
+
+        assert!(output.status.success(), "{output:?}");
     }
 }
 

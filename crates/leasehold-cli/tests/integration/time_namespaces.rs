@@ -19,9 +19,13 @@ fn container_takes_expired_lock_at_first_attempt() {
     let offsets = [0, 86_400, -10];
     for offset in offsets {
         let acquire = ["acquire", &format!("job:{offset}"), "--ttl", "4s"];
-        assert_eq!(code(&dir.output(&acquire)), 0);
+        assert_eq!(run_in_container(&dir, 0, &acquire), 0);
     }
+    assert_eq!(code(&dir.output(&["acquire", "host", "--ttl", "4s"])), 0);
     std::thread::sleep(Duration::from_secs(5));
+
+    let run = ["run", "host", "--wait", "0s", "--", "true"];
+    assert_eq!(run_in_container(&dir, -10, &run), 0);
 
     for offset in offsets {
         let run = [

@@ -1,5 +1,8 @@
 //! The clock that all processes of one boot share, whatever their time namespace.
 
+/// The fixed inode of the host's time namespace on Linux: `PROC_TIME_INIT_INO` in the kernel.
+pub(super) const HOST_NAMESPACE: u64 = 0xEFFF_FFFA;
+
 /// Identifies that clock, and relates this process's clock to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BootClock {
@@ -23,5 +26,26 @@ impl BootClock {
 
     pub(crate) fn has_id(&self, id: &str) -> bool {
         id == self.id || Some(id) == self.legacy_id.as_deref()
+    }
+
+    /// True if this is the host's clock, and `id` names a time namespace of the same boot.
+    pub(crate) fn is_host_of(&self, id: &str) -> bool {
+        id.split_once('/')
+            .is_some_and(|(boot, _)| self.id == format!("{boot}/{HOST_NAMESPACE}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn namespace_belongs_only_to_the_host_of_its_boot() {
+        let host = BootClock::unshifted(format!("today/{HOST_NAMESPACE}"));
+        let container_with_unknown_offset = BootClock::unshifted("today/8".into());
+
+        assert!(host.is_host_of("today/7"));
+        assert!(!host.is_host_of("yesterday/7"));
+        assert!(!container_with_unknown_offset.is_host_of("today/7"));
     }
 }

@@ -14,21 +14,33 @@
 //! changes of the file, and earlier versions follow it too.
 
 use super::file::with_suffix;
-use super::rows::{LocalClient, to_nanos};
+use super::rows::{LocalClient, is_on_clock, to_nanos};
 use crate::runtime::{BootClock, Runtime};
 use rusqlite::{Connection, Result, params};
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-const UNDATED_HOLDERS: &str = include_str!("sql/undated_holders.sql");
-
 /// Some file systems round a modification time down by up to this much.
 const MAX_MTIME_ERROR: Duration = Duration::from_secs(2);
 
 pub(super) fn has_undated_holds(db: &Connection, boot: &BootClock) -> Result<bool> {
-    db.prepare(UNDATED_HOLDERS)?
-        .exists(params![boot.id, boot.legacy_id])
+    Ok(!undated_holds(db, boot)?.is_empty())
+}
+
+/// Returns the resource, rank and version of each hold that needs a date.
+fn undated_holds(db: &Connection, boot: &BootClock) -> Result<Vec<(String, i64, i64)>> {
+    let mut query = db.prepare(include_str!("sql/undated_holders.sql"))?;
+    let mut rows = query.query([&boot.id])?;
+
+    let mut holds = Vec::new();
+    while let Some(row) = rows.next()? {
+        let (resource, rank, version, id): (String, i64, i64, String) = row.try_into()?;
+        if !is_on_clock(boot, &id, version) {
+            holds.push((resource, rank, version));
+        }
+    }
+    Ok(holds)
 }
 
 /// Fails if another connection is open. Closes `db`, which would keep the database locked.
@@ -47,11 +59,7 @@ pub(super) fn date_holds(
     let now = LocalClient::read(boot, runtime).now;
     let unchanged_since = (now - to_nanos(age)).max(0);
 
-    let holds: Vec<(String, i64, i64)> = db
-        .prepare(UNDATED_HOLDERS)?
-        .query_map(params![boot.id, boot.legacy_id], |row| row.try_into())?
-        .collect::<Result<_>>()?;
-    for (resource, rank, version) in holds {
+    for (resource, rank, version) in undated_holds(&db, boot)? {
         db.prepare_cached(include_str!("sql/watch_holder.sql"))?
             .execute(params![resource, rank, boot.id, unchanged_since, version])?;
     }

@@ -15,6 +15,12 @@ use std::time::Duration;
 /// A row from another boot expires after its TTL plus 1 % for drift, plus this for coarse clocks.
 const EXPIRY_MARGIN_NS: i64 = 2_000_000;
 
+/// The first version of a row whose `boot` names a time namespace that has the host's clock.
+///
+/// Clients up to 0.6.0 know their clock only by its namespace, so a row must name that. They merely
+/// increment and compare the version, which can thus tell other namespaces that the clock is theirs.
+const HOST_CLOCK_VERSION: i64 = 1 << 62;
+
 /// An instant or a duration in nanoseconds.
 pub(super) type Nanos = i64;
 
@@ -329,7 +335,8 @@ impl Rows<'_> {
                 row.ttl,
                 row.lock_delay,
                 row.origin.boot,
-                row.client_info
+                row.client_info,
+                row.origin.version
             ],
         )
     }
@@ -376,7 +383,8 @@ impl Rows<'_> {
                 row.margin,
                 row.lock_delay,
                 row.origin.boot,
-                row.client_info
+                row.client_info,
+                row.origin.version
             ],
         )
     }
@@ -449,16 +457,25 @@ impl Rows<'_> {
 
 impl RowOrigin {
     pub(super) fn written_by(local: LocalClient<'_>) -> RowOrigin {
+        let (boot, version) = match &local.boot.legacy_id {
+            Some(legacy_id) => (legacy_id.clone(), HOST_CLOCK_VERSION),
+            None => (local.boot.id.clone(), 0),
+        };
         RowOrigin {
-            boot: local.boot.id.clone(),
-            version: 0,
+            boot,
+            version,
             first_seen: None,
         }
     }
 
     pub(super) fn is_from(&self, local: LocalClient<'_>) -> bool {
-        local.boot.has_id(&self.boot)
+        is_on_clock(local.boot, &self.boot, self.version)
     }
+}
+
+/// True if the times of a row with this `boot` and `version` are on `clock`.
+pub(super) fn is_on_clock(clock: &BootClock, boot: &str, version: i64) -> bool {
+    clock.has_id(boot) || (version >= HOST_CLOCK_VERSION && clock.is_host_of(boot))
 }
 
 pub(super) fn to_nanos(duration: Duration) -> Nanos {

@@ -1,7 +1,7 @@
 //! The clock and the alarm of Linux.
 
 #[cfg(feature = "sqlite")]
-use crate::runtime::boot_clock::BootClock;
+use crate::runtime::boot_clock::{BootClock, HOST_NAMESPACE};
 use leasehold_core::Instant;
 use rustix::time::{ClockId, Itimerspec, Timespec};
 use rustix::time::{
@@ -16,9 +16,6 @@ pub(super) const CLOCK: ClockId = ClockId::Boottime;
 #[cfg(feature = "sqlite")]
 pub(crate) fn boot_clock() -> io::Result<BootClock> {
     use std::os::unix::fs::MetadataExt;
-
-    /// The fixed inode of the host's time namespace: `PROC_TIME_INIT_INO` in the kernel.
-    const HOST_NAMESPACE: u64 = 0xEFFF_FFFA;
 
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
     let id_of = |namespace: u64| format!("{}/{namespace}", boot.trim());
