@@ -116,6 +116,7 @@ impl EventRouter {
         let capacity_router = self.clone();
         let park_router = self.clone();
         let next_router = self.clone();
+        let missed_router = self.clone();
         let events = EventSender::new(move |event| {
             if let Some(driver) = router.driver() {
                 driver.deliver(event);
@@ -133,6 +134,11 @@ impl EventRouter {
             .with_next_in_line_handler(move |claim| {
                 if let Some(driver) = next_router.driver() {
                     driver.extend_entry(claim);
+                }
+            })
+            .with_missed_grant_handler(move |claim| {
+                if let Some(driver) = missed_router.driver() {
+                    driver.on_missed_grant(claim);
                 }
             })
             .with_capacity_handler(move |claim, in_use| {

@@ -6,7 +6,7 @@ use super::Driver;
 use super::acquire::LockSpec;
 use super::queue::{AcquireResult, LockQueue};
 use crate::runtime::Unpoisoned;
-use leasehold_core::{Failed, Instant};
+use leasehold_core::{ClaimId, Failed, Instant};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,6 +71,13 @@ impl Driver {
             Err(Failed::Held(_)) => step.state.overload.on_timeout(step.now, timeout),
             Err(_) => {}
         });
+    }
+
+    /// In a store without notifications, only a waiter's withdrawal reveals its late grant.
+    pub(super) fn on_missed_grant(self: &Arc<Driver>, claim: ClaimId) {
+        if let Some(queue) = self.queue_of(claim) {
+            self.step(&queue, |step| step.mark_granted(claim));
+        }
     }
 
     pub(super) fn record_wasted_grant(self: &Arc<Driver>, semaphore: &LockSpec) {

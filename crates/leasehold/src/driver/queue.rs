@@ -496,7 +496,7 @@ impl QueueStep<'_> {
             .handle(self.now, grant.claim, Input::Granted(grant));
     }
 
-    fn mark_granted(&mut self, claim: ClaimId) {
+    pub(super) fn mark_granted(&mut self, claim: ClaimId) {
         if let Some(entry) = self
             .state
             .claims

@@ -52,6 +52,7 @@ pub struct EventSender {
     on_capacity: Option<Arc<dyn Fn(ClaimId, u32) + Send + Sync>>,
     on_parked: Option<Arc<dyn Fn(ClaimId, Parked) + Send + Sync>>,
     on_next_in_line: Option<Arc<dyn Fn(ClaimId) + Send + Sync>>,
+    on_missed_grant: Option<Arc<dyn Fn(ClaimId) + Send + Sync>>,
     labels: Labels,
     monitoring: Arc<Monitoring>,
     read_only: bool,
@@ -87,6 +88,7 @@ impl EventSender {
             on_capacity: None,
             on_parked: None,
             on_next_in_line: None,
+            on_missed_grant: None,
             labels: Labels::default(),
             monitoring: Arc::default(),
             read_only: false,
@@ -119,6 +121,16 @@ impl EventSender {
     ) -> EventSender {
         EventSender {
             on_next_in_line: Some(Arc::new(handler)),
+            ..self
+        }
+    }
+
+    pub(crate) fn with_missed_grant_handler(
+        self,
+        handler: impl Fn(ClaimId) + Send + Sync + 'static,
+    ) -> EventSender {
+        EventSender {
+            on_missed_grant: Some(Arc::new(handler)),
             ..self
         }
     }
@@ -187,6 +199,14 @@ impl EventSender {
     /// This is not deferred, so it must not be called inside `Engine::send`.
     pub(crate) fn next_in_line(&self, claim: ClaimId) {
         if let Some(handler) = &self.on_next_in_line {
+            handler(claim);
+        }
+    }
+
+    /// Reports that a withdrawn waiter had been granted the lock without learning of it. This is
+    /// not deferred, so it must not be called inside `Engine::send`.
+    pub(crate) fn missed_grant(&self, claim: ClaimId) {
+        if let Some(handler) = &self.on_missed_grant {
             handler(claim);
         }
     }

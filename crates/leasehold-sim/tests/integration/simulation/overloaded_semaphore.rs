@@ -76,6 +76,16 @@ fn permits_stay_busy_while_waiters_time_out() {
 }
 
 #[test]
+fn permits_stay_busy_in_a_store_without_notifications() {
+    let [_, _, mut scenario] = stores();
+    add_requests(&mut scenario, 4, MS * 5, START..SECOND * 6);
+
+    let grants = grants_in(&run(&scenario), SECOND * 5..SECOND * 6);
+
+    assert!(grants >= 25, "{grants}");
+}
+
+#[test]
 fn timeouts_that_waste_no_grants_keep_arrival_order() {
     let [_, mut scenario, _] = stores();
     add_requests(&mut scenario, 1, MS * 80, START..SECOND * 8);

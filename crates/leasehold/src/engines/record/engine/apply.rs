@@ -283,6 +283,11 @@ impl<S: RecordStore> Locks<S> {
         for (claim, capacity) in update.wrong_capacity {
             self.claims.events.capacity(claim, capacity);
         }
+        for claim in update.released_holds {
+            if self.claims.awaits_grant(claim) {
+                self.claims.events.missed_grant(claim);
+            }
+        }
 
         let replies = update.replies.into_iter().zip(requests);
         let resolve = |(reply, request): (RecordReply, &Request)| {
@@ -400,6 +405,8 @@ struct Update {
     to_retry: Vec<ClaimId>,
     /// Claims that expect a different number of permits, each with the number in use.
     wrong_capacity: Vec<(ClaimId, u32)>,
+    /// The claims that had a hold when they were released.
+    released_holds: Vec<ClaimId>,
     /// True if the tokens of another write would allow more grants.
     has_more_grants: bool,
 }
@@ -432,6 +439,12 @@ impl Update {
             {
                 update.replies.push(RecordReply::Claim(reply));
                 continue;
+            }
+
+            if matches!(request.operation, Operation::Release(_))
+                && record.holds.iter().any(|hold| hold.claim == request.claim)
+            {
+                update.released_holds.push(request.claim);
             }
 
             let Outcome {
