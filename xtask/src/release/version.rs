@@ -59,6 +59,11 @@ pub(super) fn set(files: &mut [TextFile], new: &str) -> io::Result<()> {
         }
     }
 
+    // The sections get their name from the final release.
+    if new.contains("-rc.") {
+        return Ok(());
+    }
+
     // These headings are missing until the first change after a release.
     replace(
         files,
@@ -108,6 +113,7 @@ mod tests {
         ];
         let mut files = [&others[..], &tree::text_files(&tree::root()).unwrap()].concat();
 
+        set(&mut files, "0.999.0-rc.1").unwrap();
         set(&mut files, "0.999.0").unwrap();
 
         assert_eq!(workspace_field(&files, "version").unwrap(), "0.999.0");
