@@ -43,7 +43,7 @@ const FLOORS: [(Workload, [[u32; 2]; 3]); 7] = [
     (ReadersAndWriters,   [[ 95, 210], [ 95, 220], [ 75,  55]]),
     (FullSemaphore,       [[ 62, 460], [ 62, 490], [ 45,  75]]),
     (NonBlockingPermits,  [[125, 800], [125, 920], [125, 920]]),
-    (OverloadedSemaphore, [[ 35,  35], [ 35,  35], [  5,   5]]),
+    (OverloadedSemaphore, [[ 35,  35], [ 35,  35], [ 22,   5]]),
     (OverlappingSets,     [[ 34,  36], [ 28,  29], [ 25,  27]]),
 ];
 
