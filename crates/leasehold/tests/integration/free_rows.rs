@@ -103,6 +103,32 @@ async fn mysql_sweep_returns_to_old_rows() {
     check_sweep_returns_to_old_rows(Database::mysql()).await;
 }
 
+/// Emptying a whole page of rows would occupy this store for longer than the TTL.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sweep_leaves_room_for_renewals_in_a_slow_store() {
+    const TTL: Duration = Duration::from_secs(8);
+    let database = Database::mysql();
+    let (proxy, url) = database.proxy();
+    let client = Client::connect(&url).await.unwrap();
+    let job = client.mutex("job:").unwrap().min_hold(LONG_TTL / 2);
+    job.acquire().await.unwrap().release().await.unwrap();
+    multiply_row(&database, "job:", 11);
+    let held = client.mutex("held").unwrap().ttl(TTL);
+    let held = held.acquire().await.unwrap();
+
+    proxy.throttle().set_rate(30_000);
+    database.age_rows("job:");
+    let emptied = "SELECT count(*) FROM {table} WHERE body = ''";
+    let start = Instant::now();
+    while start.elapsed() < TTL * 2 || database.query(emptied)[0].parse::<u32>().unwrap() < 300 {
+        assert!(start.elapsed() < TTL * 20, "expired rows remain");
+        lock_once(&client, "order").await;
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+
+    assert_eq!(held.release().await.unwrap(), Released::Released);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn list_fails_early_on_a_silent_store() {
     let database = Database::postgres();

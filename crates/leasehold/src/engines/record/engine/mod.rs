@@ -27,6 +27,7 @@ mod pauses;
 mod poller;
 mod rtt;
 mod sweep;
+mod sweep_pace;
 mod write_path;
 
 pub(crate) use durable::lost_before_durable;

@@ -8,6 +8,7 @@
 //! much to remove, and also while its pass is overdue.
 
 use super::locks::Locks;
+use super::sweep_pace::{MIN_CHUNK_SIZE, Pace};
 use crate::engines::record::store::text;
 use crate::engines::record::store::{PageRequest, RecordStore, Stored, Write};
 use crate::error::Error;
@@ -42,8 +43,8 @@ const CATCH_UP_PAGE_SIZE: usize = 1024;
 
 const MAX_SCANNED: usize = 4096;
 
-/// How many expired records are emptied at once in a store that does not batch its writes.
-const MAX_UNBATCHED_WRITES: usize = 16;
+/// The most expired records that are emptied at once. These writes share the locks' batches.
+const MAX_BATCHED_WRITES: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct Sweeper {
@@ -60,6 +61,13 @@ struct Schedule {
     due: Instant,
     after: String,
     pass_started: Instant,
+}
+
+/// How much a sweep reads and writes at once. Each sweep starts small.
+struct Sizes {
+    page: usize,
+    removal: Pace,
+    emptying: Pace,
 }
 
 #[derive(Default)]
@@ -82,11 +90,20 @@ impl Sweeper {
             return;
         };
 
-        let mut page_size = PAGE_SIZE;
+        let max_writes = match locks.store.scheduler() {
+            Some(_) => MAX_BATCHED_WRITES,
+            None => MIN_CHUNK_SIZE,
+        };
+        let mut sizes = Sizes {
+            page: PAGE_SIZE,
+            removal: Pace::up_to(CATCH_UP_PAGE_SIZE),
+            emptying: Pace::up_to(max_writes),
+        };
+
         // A sweep would occupy the connection while other clients wait for the release.
         while !locks.holds_contended(name) && !self.is_stopped.load(Ordering::Relaxed) {
             let started = runtime.now();
-            let sweep = self.sweep_page(locks, &schedule.after, page_size);
+            let sweep = self.sweep_page(locks, &schedule.after, &mut sizes);
             let result = Runtime::timeout(PAGE_TIMEOUT, sweep).await;
 
             // A page that has timed out is repeated later. An error ends the pass.
@@ -98,7 +115,7 @@ impl Sweeper {
                 schedule.due = started + pause.max(interval);
                 break;
             }
-            page_size = CATCH_UP_PAGE_SIZE;
+            sizes.page = CATCH_UP_PAGE_SIZE;
         }
 
         *self.schedule.locked() = Some(schedule);
@@ -133,18 +150,20 @@ impl Sweeper {
         &self,
         locks: &Locks<S>,
         after: &str,
-        max_records: usize,
+        sizes: &mut Sizes,
     ) -> Result<SweptPage, Error> {
         let request = PageRequest {
             after,
             min_free_age: FREE_RECORD_TTL,
-            max_records,
+            max_records: sizes.page,
             max_scanned: MAX_SCANNED,
         };
         let page = locks.store.list(request).await?;
 
-        let removed = self.remove_old(locks, &page.records).await;
-        let emptied = empty_expired(locks, &page.records).await;
+        let removed = self
+            .remove_old(locks, &page.records, &mut sizes.removal)
+            .await;
+        let emptied = empty_expired(locks, &page.records, &mut sizes.emptying).await;
         Ok(SweptPage {
             next: page.next,
             cleared: removed + emptied,
@@ -156,6 +175,7 @@ impl Sweeper {
         &self,
         locks: &Locks<S>,
         records: &[(String, Stored)],
+        pace: &mut Pace,
     ) -> usize {
         let is_old = |stored: &Stored| {
             stored.text.is_empty() && stored.now.since(stored.time_base) >= FREE_RECORD_TTL
@@ -165,13 +185,24 @@ impl Sweeper {
             .filter(|(_, stored)| is_old(stored))
             .map(|(name, stored)| (name.as_str(), stored.version))
             .collect();
-        if old.is_empty() {
-            return 0;
-        }
 
-        // A record that cannot be removed must not keep the pass from those after it.
         let _removal = self.removal.lock().await;
-        locks.store.remove(&old).await.map_or(0, |()| old.len())
+        let mut removed = 0;
+        let mut rest = &old[..];
+        while let Some(chunk) = pace.next_chunk(&mut rest) {
+            let started = locks.runtime.now();
+            // A record that cannot be removed must not keep the pass from the next page.
+            if locks.store.remove(chunk).await.is_err() {
+                break;
+            }
+            pace.on_written(chunk.len(), locks.runtime.now().since(started));
+            removed += chunk.len();
+
+            if self.is_stopped.load(Ordering::Relaxed) {
+                break;
+            }
+        }
+        removed
     }
 }
 
@@ -191,24 +222,27 @@ impl Schedule {
 
 /// Empties the records whose claims have all expired, so that a later pass removes them. Returns
 /// their number. Each lock with a cooldown leaves such a record, so there may be many.
-async fn empty_expired<S: RecordStore>(locks: &Locks<S>, records: &[(String, Stored)]) -> usize {
+async fn empty_expired<S: RecordStore>(
+    locks: &Locks<S>,
+    records: &[(String, Stored)],
+    pace: &mut Pace,
+) -> usize {
     let expired: Vec<_> = records
         .iter()
         .filter(|(_, stored)| has_expired(stored))
         .filter_map(|(name, stored)| Some((ResourceName::stored(name).ok()?, stored)))
         .collect();
-    let max_writes = if locks.store.scheduler().is_some() {
-        CATCH_UP_PAGE_SIZE
-    } else {
-        MAX_UNBATCHED_WRITES
-    };
 
     let mut emptied = 0;
-    for chunk in expired.chunks(max_writes) {
+    let mut rest = &expired[..];
+    while let Some(chunk) = pace.next_chunk(&mut rest) {
+        let started = locks.runtime.now();
         let writes = chunk
             .iter()
             .map(|(name, stored)| locks.write(name, stored, "", &[]));
         let results = join_all(writes).await;
+        pace.on_written(chunk.len(), locks.runtime.now().since(started));
+
         emptied += results
             .iter()
             .filter(|result| matches!(result, Ok(Write::Done(_))))
