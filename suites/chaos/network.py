@@ -101,6 +101,8 @@ class Network:
 
     def kill(self, host: str) -> None:
         """Kill every process of a host. Its kernel keeps running, and resets connections."""
+        # Otherwise an agent can outlive its program for long enough to release the locks.
+        self.send_signal(host, signal.SIGSTOP)
         while sh("ip", "netns", "pids", host):
             self.send_signal(host, signal.SIGKILL)
         for process in self._processes.pop(host, []):
