@@ -61,6 +61,7 @@ mod shared_store;
 mod shell_setups;
 mod shell_warnings;
 mod signals;
+#[cfg(feature = "objects")]
 mod slow_list;
 #[cfg(feature = "_servers")]
 mod stores;
