@@ -10,6 +10,9 @@ on:
 permissions:
   contents: read
 
+env:
+  DEBIAN_MIRROR: ${{ vars.DEBIAN_MIRROR }}
+
 jobs:
   part:
     strategy:

@@ -1,5 +1,6 @@
 """Downloads and unpacks Debian's arm64 packages, without changing the host's own packages."""
 
+import os
 import re
 import subprocess
 import tempfile
@@ -48,8 +49,19 @@ def provide(cache: Path) -> Packages:
     return Packages(system=folder / "system", podman=folder / "podman")
 
 
+def _mirror() -> str:
+    if mirror := os.environ.get("DEBIAN_MIRROR"):
+        return mirror
+
+    query = ["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"]
+    mirrors = subprocess.check_output(query, text=True).split()
+    if not mirrors:
+        raise RuntimeError("apt knows no Debian mirror: set DEBIAN_MIRROR to the URL of one")
+    return mirrors[0]
+
+
 def _download(scratch: Path) -> Path:
-    source = f"deb [signed-by={KEYRING}] http://deb.debian.org/debian {RELEASE} main\n"
+    source = f"deb [signed-by={KEYRING}] {_mirror()} {RELEASE} main\n"
     (scratch / "sources.list").write_text(source)
     (scratch / "apt.conf").write_text(APT_CONFIG.format(folder=scratch))
     (scratch / "status").touch()
