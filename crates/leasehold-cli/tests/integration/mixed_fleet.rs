@@ -304,13 +304,15 @@ fn versions_in_one_container_share_its_clock(old: &str) {
     Tool::UserNamespaces.require();
 
     for programs in [[old, NEW_BINARY], [NEW_BINARY, old]] {
-        let dir = TestDir::new();
-        let mut container = dir.command("unshare", &["--map-root-user", "--time", "--fork"]);
-        container.args(["sh", "-c", SCRIPT]).args(programs);
+        for offset in ["--boottime=0", "--boottime=86400", "--boottime=-60"] {
+            let dir = TestDir::new();
+            let mut container = dir.command("unshare", &["--map-root-user", "--time", "--fork"]);
+            container.args([offset, "sh", "-c", SCRIPT]).args(programs);
 
-        let output = container.output().unwrap();
+            let output = container.output().unwrap();
 
-        assert!(output.status.success(), "{output:?}");
+            assert!(output.status.success(), "{offset}: {output:?}");
+        }
     }
 }
 

@@ -61,3 +61,19 @@ fn container_whose_clock_is_ahead_respects_a_lease() {
 
     assert_eq!(run_in_container(&dir, 86_400, &run), 9);
 }
+
+#[test]
+fn lease_of_a_container_has_the_same_length_everywhere() {
+    let dir = TestDir::new();
+    for (name, ttl) in [("short", "4s"), ("long", "10m")] {
+        let acquire = ["acquire", name, "--ttl", ttl];
+        assert_eq!(run_in_container(&dir, 86_400, &acquire), 0);
+    }
+    std::thread::sleep(Duration::from_secs(5));
+
+    let attempt = |name| ["run", name, "--wait=0s", "--busy-exit=9", "--", "true"];
+
+    assert_eq!(code(&dir.output(&attempt("short"))), 0);
+    assert_eq!(code(&dir.output(&attempt("long"))), 9);
+    assert_eq!(run_in_container(&dir, 2 * 86_400, &attempt("long")), 9);
+}

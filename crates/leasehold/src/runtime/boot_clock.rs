@@ -8,8 +8,8 @@ pub(super) const HOST_NAMESPACE: u64 = 0xEFFF_FFFA;
 pub(crate) struct BootClock {
     /// Times under the same ID are comparable. It is stored in files, so its format is frozen.
     pub(crate) id: String,
-    /// The ID that versions up to 0.6.0 give to the same clock here, if theirs differs.
-    pub(crate) legacy_id: Option<String>,
+    /// The ID of this process's own clock, if that is a time namespace's with a known offset.
+    pub(crate) namespace_id: Option<String>,
     /// How far this process's clock is ahead, in nanoseconds.
     pub(crate) offset_ns: i64,
 }
@@ -19,13 +19,17 @@ impl BootClock {
     pub(super) fn unshifted(id: String) -> BootClock {
         BootClock {
             id,
-            legacy_id: None,
+            namespace_id: None,
             offset_ns: 0,
         }
     }
 
-    pub(crate) fn has_id(&self, id: &str) -> bool {
-        id == self.id || Some(id) == self.legacy_id.as_deref()
+    /// Returns how far the clock with this ID is ahead, if this process knows that clock.
+    pub(crate) fn offset_of(&self, id: &str) -> Option<i64> {
+        if Some(id) == self.namespace_id.as_deref() {
+            return Some(self.offset_ns);
+        }
+        (id == self.id).then_some(0)
     }
 
     /// True if this is the host's clock, and `id` names a time namespace of the same boot.

@@ -5,6 +5,7 @@ mod config;
 #[cfg(feature = "diagnose")]
 pub(crate) mod diagnose;
 mod file;
+mod origin;
 mod queue;
 mod reader;
 mod reboot;

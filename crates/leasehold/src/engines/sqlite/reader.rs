@@ -2,7 +2,8 @@
 
 use super::config::Config;
 use super::file::{io_error, missing_dir_error, with_suffix};
-use super::rows::{LocalClient, Rows};
+use super::origin::LocalClient;
+use super::rows::Rows;
 use super::store::{OpenError, is_busy, is_new, sql_error, unknown_boot_error};
 use super::view;
 use super::worker::{NAME, closed_error};

@@ -7,14 +7,15 @@
 //!   lock never depends on the wall clock.
 //! - A detached hold is left alone, since its owner works without an open database. So is a revoked
 //!   hold, which may have been detached.
-//! - A hold counts from the file's last change, if that was after this boot's start. This keeps the
-//!   cooldown of a sandbox that has just exited, and the lease of one that was just killed.
+//! - If the file has changed since this boot's start, a cooldown counts from that change. A lease is
+//!   then left alone, since it also covers the last writes of a sandbox that was just killed.
 //!
 //! The result is stored as the time at which this boot first saw the row. So it outlasts later
 //! changes of the file, and earlier versions follow it too.
 
 use super::file::with_suffix;
-use super::rows::{LocalClient, is_on_clock, to_nanos};
+use super::origin::{LocalClient, RowOrigin};
+use super::rows::to_nanos;
 use crate::runtime::{BootClock, Runtime};
 use rusqlite::{Connection, Result, params};
 use std::fs;
@@ -28,16 +29,27 @@ pub(super) fn has_undated_holds(db: &Connection, boot: &BootClock) -> Result<boo
     Ok(!undated_holds(db, boot)?.is_empty())
 }
 
-/// Returns the resource, rank and version of each hold that needs a date.
-fn undated_holds(db: &Connection, boot: &BootClock) -> Result<Vec<(String, i64, i64)>> {
+struct UndatedHold {
+    resource: String,
+    rank: i64,
+    is_cooldown: bool,
+    version: i64,
+}
+
+fn undated_holds(db: &Connection, boot: &BootClock) -> Result<Vec<UndatedHold>> {
     let mut query = db.prepare(include_str!("sql/undated_holders.sql"))?;
     let mut rows = query.query([&boot.id])?;
 
     let mut holds = Vec::new();
     while let Some(row) = rows.next()? {
-        let (resource, rank, version, id): (String, i64, i64, String) = row.try_into()?;
-        if !is_on_clock(boot, &id, version) {
-            holds.push((resource, rank, version));
+        let origin = RowOrigin::read(row, 3)?;
+        if origin.offset(boot).is_none() {
+            holds.push(UndatedHold {
+                resource: row.get(0)?,
+                rank: row.get(1)?,
+                is_cooldown: row.get(2)?,
+                version: origin.version,
+            });
         }
     }
     Ok(holds)
@@ -58,10 +70,20 @@ pub(super) fn date_holds(
     let age = time_since_last_write(path, runtime).unwrap_or_default();
     let now = LocalClient::read(boot, runtime).now;
     let unchanged_since = (now - to_nanos(age)).max(0);
+    let predates_boot = unchanged_since <= to_nanos(MAX_MTIME_ERROR);
 
-    for (resource, rank, version) in undated_holds(&db, boot)? {
-        db.prepare_cached(include_str!("sql/watch_holder.sql"))?
-            .execute(params![resource, rank, boot.id, unchanged_since, version])?;
+    for hold in undated_holds(&db, boot)? {
+        if hold.is_cooldown || predates_boot {
+            let values = params![
+                hold.resource,
+                hold.rank,
+                boot.id,
+                unchanged_since,
+                hold.version
+            ];
+            db.prepare_cached(include_str!("sql/watch_holder.sql"))?
+                .execute(values)?;
+        }
     }
 
     db.execute_batch("COMMIT")

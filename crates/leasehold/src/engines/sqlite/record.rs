@@ -11,10 +11,8 @@
 //! SQLite does not use the record engine: rows are cheap here, they are the format of existing
 //! files, and no other store can use the boot clock.
 
-use super::rows::{
-    HolderRow, LocalClient, Remaining, RowOrigin, Rows, WaiterRow, instant_nanos, to_duration,
-    to_instant, to_nanos,
-};
+use super::origin::{LocalClient, Remaining, RowOrigin};
+use super::rows::{HolderRow, Rows, WaiterRow, instant_nanos, to_duration, to_instant, to_nanos};
 use super::window::QueueWindow;
 use crate::engine::labels::Labels;
 use crate::engine::{Operation, Reply, Request};
@@ -241,8 +239,8 @@ impl Transaction<'_> {
                 permits,
                 capacity,
                 state: new.state(),
-                since: self.local.now,
-                expires_at: instant_nanos(new.lease_end),
+                since: origin.to_row_time(self.local.now, self.local),
+                expires_at: origin.to_row_time(instant_nanos(new.lease_end), self.local),
                 ttl: instant_nanos(new.lease_end) - self.local.now,
                 lock_delay: to_nanos(new.lock_delay),
                 origin,
@@ -277,8 +275,9 @@ impl Transaction<'_> {
 
         // A lease from another boot keeps the times of that boot's clock.
         if row.origin.is_from(self.local) {
-            row.expires_at = instant_nanos(new.lease_end);
-            row.ttl = row.expires_at - self.local.now;
+            let lease_end = instant_nanos(new.lease_end);
+            row.expires_at = row.origin.to_row_time(lease_end, self.local);
+            row.ttl = lease_end - self.local.now;
             row.lock_delay = to_nanos(new.lock_delay);
         }
 
@@ -348,6 +347,7 @@ impl Transaction<'_> {
         arrival: i64,
         want: PermitRequest,
     ) -> WaiterRow {
+        let origin = RowOrigin::written_by(self.local);
         WaiterRow {
             resource: lock.resource.into(),
             arrival,
@@ -356,12 +356,12 @@ impl Transaction<'_> {
             capacity: want.capacity(),
             is_hidden: false,
             request_no: new.no,
-            since: self.local.now,
-            expires_at: instant_nanos(new.end),
+            since: origin.to_row_time(self.local.now, self.local),
+            expires_at: origin.to_row_time(instant_nanos(new.end), self.local),
             ttl: instant_nanos(new.end) - self.local.now,
             margin: to_nanos(new.margin),
             lock_delay: to_nanos(new.lock_delay),
-            origin: RowOrigin::written_by(self.local),
+            origin,
             client_info: self.client_info_for(lock, new.claim),
         }
     }
@@ -433,8 +433,9 @@ fn to_pushes<R>(outcome: &Outcome<R>) -> Vec<Push> {
 }
 
 fn to_hold_entry(row: &HolderRow, local: LocalClient<'_>) -> HoldEntry {
+    let local_instant = |time| to_instant(row.origin.to_local_time(time, local));
     let (lease_end, lock_delay) = match row.row_remaining(local) {
-        Remaining::Local(_) => (to_instant(row.expires_at), to_duration(row.lock_delay)),
+        Remaining::Local(_) => (local_instant(row.expires_at), to_duration(row.lock_delay)),
         // With another boot's clock it is unknown whether the lease has expired. So the lease ends
         // now, and the remaining time becomes a lock delay, which still blocks other claims.
         Remaining::Foreign(remaining) | Remaining::Unseen(remaining) => {
@@ -446,7 +447,7 @@ fn to_hold_entry(row: &HolderRow, local: LocalClient<'_>) -> HoldEntry {
         claim: row.claim,
         permits: row.permits,
         token: row.token,
-        since: to_instant(row.since),
+        since: local_instant(row.since),
         lease_end,
         lock_delay,
         standing: row.state,
@@ -455,8 +456,9 @@ fn to_hold_entry(row: &HolderRow, local: LocalClient<'_>) -> HoldEntry {
 }
 
 fn to_queue_entry(row: &WaiterRow, capacity: u32, local: LocalClient<'_>) -> QueueEntry {
+    let local_instant = |time| to_instant(row.origin.to_local_time(time, local));
     let (end, margin) = match row.remaining(local) {
-        Remaining::Local(_) => (to_instant(row.expires_at), to_duration(row.margin)),
+        Remaining::Local(_) => (local_instant(row.expires_at), to_duration(row.margin)),
         // An entry from another boot may have expired, so it must never be granted. A grant needs
         // `margin` left, which no entry has if that is the maximum.
         Remaining::Foreign(remaining) | Remaining::Unseen(remaining) => (
@@ -472,7 +474,7 @@ fn to_queue_entry(row: &WaiterRow, capacity: u32, local: LocalClient<'_>) -> Que
         // The waiter's note: its original request, if another kind of lock is in use.
         asked: requested.filter(|requested| capacity == 1 || requested.is_other_kind(capacity)),
         no: row.request_no,
-        since: to_instant(row.since),
+        since: local_instant(row.since),
         end,
         margin,
         lock_delay: to_duration(row.lock_delay),

@@ -1,10 +1,6 @@
-//! The rows of a lock database: reading, writing, and expiry.
-//!
-//! Times are on the clock of the *boot* (one run of the operating system) that wrote the row. A row
-//! from another boot cannot be compared with this clock, so this boot notes in the row when it
-//! first saw it, and counts the row's TTL from then. `reboot` may note an earlier time.
+//! The rows of a lock database: reading and writing.
 
-use crate::runtime::{BootClock, Runtime};
+use super::origin::{LocalClient, Remaining, RowOrigin};
 use leasehold_core::table::HoldState;
 use leasehold_core::{ClaimId, Instant, ReqNo, Token};
 use rusqlite::types::Type;
@@ -12,87 +8,8 @@ use rusqlite::{CachedStatement, Connection, OptionalExtension, Params, Result, R
 use std::str::FromStr;
 use std::time::Duration;
 
-/// A row from another boot expires after its TTL plus 1 % for drift, plus this for coarse clocks.
-const EXPIRY_MARGIN_NS: i64 = 2_000_000;
-
-/// The first version of a row whose `boot` names a time namespace that has the host's clock.
-///
-/// Clients up to 0.6.0 know their clock only by its namespace, so a row must name that. They merely
-/// increment and compare the version, which can thus tell other namespaces that the clock is theirs.
-const HOST_CLOCK_VERSION: i64 = 1 << 62;
-
 /// An instant or a duration in nanoseconds.
 pub(super) type Nanos = i64;
-
-/// The boot whose clock wrote a row, and since when another boot has seen the row unchanged.
-#[derive(Clone, Debug)]
-pub(super) struct RowOrigin {
-    boot: String,
-    /// Increases with each write by the row's owner.
-    version: i64,
-    /// Which other boot has seen the row, when by its own clock, and in which `version`.
-    first_seen: Option<(String, Nanos, i64)>,
-}
-
-/// The remaining time of a row; zero or less if it has expired.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Remaining {
-    /// The exact time, for a row from this boot.
-    Local(Nanos),
-    /// An upper bound, for a row from another boot that this boot has seen unchanged for a while.
-    Foreign(Nanos),
-    /// An upper bound, for a row from another boot whose current version this boot has not seen.
-    Unseen(Nanos),
-}
-
-impl Remaining {
-    pub(super) fn nanos(self) -> Nanos {
-        match self {
-            Remaining::Local(nanos) | Remaining::Foreign(nanos) | Remaining::Unseen(nanos) => nanos,
-        }
-    }
-
-    pub(super) fn is_expired(self) -> bool {
-        self.nanos() <= 0
-    }
-}
-
-impl RowOrigin {
-    /// Returns the remaining time of a row whose owner last gave it `ttl`. Another boot's clock
-    /// does not show how much time has passed, so its rows expire only after they were seen
-    /// unchanged for their full TTL.
-    fn remaining(&self, expires_at: Nanos, ttl: Nanos, local: LocalClient<'_>) -> Remaining {
-        if self.is_from(local) {
-            return Remaining::Local(expires_at.saturating_sub(local.now));
-        }
-
-        let padded_ttl = ttl
-            .saturating_add(ttl / 100)
-            .saturating_add(EXPIRY_MARGIN_NS);
-        match &self.first_seen {
-            Some((boot, since, version)) if local.boot.has_id(boot) && *version == self.version => {
-                Remaining::Foreign(since.saturating_add(padded_ttl).saturating_sub(local.now))
-            }
-            _ => Remaining::Unseen(padded_ttl),
-        }
-    }
-}
-
-/// The clock of the client that runs a transaction.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct LocalClient<'a> {
-    pub(super) boot: &'a BootClock,
-    /// The instant of the transaction.
-    pub(super) now: Nanos,
-}
-
-impl<'a> LocalClient<'a> {
-    /// Reads the clock, without the offset of this process's time namespace.
-    pub(super) fn read(boot: &'a BootClock, runtime: &Runtime) -> LocalClient<'a> {
-        let now = instant_nanos(runtime.now()).saturating_sub(boot.offset_ns);
-        LocalClient { boot, now }
-    }
-}
 
 /// The states of a holder, indexed by their stored number.
 const STATES: [HoldState; 4] = [
@@ -157,7 +74,7 @@ impl HolderRow {
             expires_at: row.get(8)?,
             ttl: row.get(9)?,
             lock_delay: row.get(10)?,
-            origin: read_origin(row, 11)?,
+            origin: RowOrigin::read(row, 11)?,
             client_info: row.get(16)?,
         })
     }
@@ -229,7 +146,7 @@ impl WaiterRow {
             ttl: row.get(8)?,
             margin: row.get(9)?,
             lock_delay: row.get(10)?,
-            origin: read_origin(row, 11)?,
+            origin: RowOrigin::read(row, 11)?,
             client_info: row.get(16)?,
         })
     }
@@ -335,8 +252,7 @@ impl Rows<'_> {
                 row.ttl,
                 row.lock_delay,
                 row.origin.boot,
-                row.client_info,
-                row.origin.version
+                row.origin.with_clock_note(&row.client_info)
             ],
         )
     }
@@ -383,8 +299,7 @@ impl Rows<'_> {
                 row.margin,
                 row.lock_delay,
                 row.origin.boot,
-                row.client_info,
-                row.origin.version
+                row.origin.with_clock_note(&row.client_info)
             ],
         )
     }
@@ -455,29 +370,6 @@ impl Rows<'_> {
     }
 }
 
-impl RowOrigin {
-    pub(super) fn written_by(local: LocalClient<'_>) -> RowOrigin {
-        let (boot, version) = match &local.boot.legacy_id {
-            Some(legacy_id) => (legacy_id.clone(), HOST_CLOCK_VERSION),
-            None => (local.boot.id.clone(), 0),
-        };
-        RowOrigin {
-            boot,
-            version,
-            first_seen: None,
-        }
-    }
-
-    pub(super) fn is_from(&self, local: LocalClient<'_>) -> bool {
-        is_on_clock(local.boot, &self.boot, self.version)
-    }
-}
-
-/// True if the times of a row with this `boot` and `version` are on `clock`.
-pub(super) fn is_on_clock(clock: &BootClock, boot: &str, version: i64) -> bool {
-    clock.has_id(boot) || (version >= HOST_CLOCK_VERSION && clock.is_host_of(boot))
-}
-
 pub(super) fn to_nanos(duration: Duration) -> Nanos {
     // A quarter of the range, so that the sum of an instant and two durations cannot overflow.
     Nanos::try_from(duration.as_nanos())
@@ -496,25 +388,6 @@ pub(super) fn to_instant(nanos: Nanos) -> Instant {
 
 pub(super) fn instant_nanos(instant: Instant) -> Nanos {
     to_nanos(instant.since(Instant::from_nanos(0)))
-}
-
-/// Reads the five columns of a row's origin, of which the first has the index `column`.
-fn read_origin(row: &Row<'_>, column: usize) -> Result<RowOrigin> {
-    let first_seen: (Option<String>, Option<Nanos>, Option<i64>) = (
-        row.get(column + 2)?,
-        row.get(column + 3)?,
-        row.get(column + 4)?,
-    );
-    let first_seen = match first_seen {
-        (Some(boot), Some(since), Some(version)) => Some((boot, since, version)),
-        _ => None,
-    };
-
-    Ok(RowOrigin {
-        boot: row.get(column)?,
-        version: row.get(column + 1)?,
-        first_seen,
-    })
 }
 
 fn read_token(row: &Row<'_>, column: usize) -> Result<Token> {

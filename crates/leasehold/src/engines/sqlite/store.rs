@@ -9,9 +9,10 @@
 
 use super::config::Config;
 use super::file::{FileIds, Files, io_error};
+use super::origin::LocalClient;
 use super::reboot;
 use super::record::Transaction;
-use super::rows::{LocalClient, Rows};
+use super::rows::Rows;
 use super::sweep::Sweep;
 use crate::engine::Context;
 use crate::engine::labels::Labels;

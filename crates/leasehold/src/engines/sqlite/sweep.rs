@@ -4,7 +4,8 @@
 //! before a reboot has times of another clock, so it is `Unseen` at first: the sweep marks it, and
 //! it expires a whole TTL later.
 
-use super::rows::{LocalClient, Nanos, Remaining, Rows};
+use super::origin::{LocalClient, Remaining};
+use super::rows::{Nanos, Rows};
 use rusqlite::Result;
 
 /// The page size, for the holders and for the waiters.

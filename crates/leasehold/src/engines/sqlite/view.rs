@@ -1,6 +1,7 @@
 //! Reads a lock database for `inspect` and `list`.
 
-use super::rows::{HolderRow, LocalClient, Rows, WaiterRow, to_duration};
+use super::origin::LocalClient;
+use super::rows::{HolderRow, Rows, WaiterRow, to_duration};
 use crate::engine::labels::StoredClient;
 use crate::engine::{ClaimInfo, ClaimState, Inspection};
 use crate::runtime::system::{files, host_name};
@@ -137,10 +138,7 @@ fn holder_info(row: &HolderRow, local: LocalClient<'_>) -> Option<ClaimInfo> {
         permits: Some(row.permits),
         token: Some(row.token),
         // The age of a row from before a reboot is unknown, since its times are of another clock.
-        since: row
-            .origin
-            .is_from(local)
-            .then(|| to_duration(local.now.saturating_sub(row.since))),
+        since: row.origin.elapsed_since(row.since, local).map(to_duration),
         lease_left: Some(to_duration(remaining.nanos())),
         about: StoredClient::from_json(row.client_info.as_bytes())
             .map(|client| client.info_for_claim(row.claim)),
@@ -158,10 +156,7 @@ fn waiter_info(row: &WaiterRow, local: LocalClient<'_>) -> Option<ClaimInfo> {
     Some(ClaimInfo {
         claim: Some(row.claim),
         permits: Some(row.permits),
-        since: row
-            .origin
-            .is_from(local)
-            .then(|| to_duration(local.now.saturating_sub(row.since))),
+        since: row.origin.elapsed_since(row.since, local).map(to_duration),
         lease_left: Some(to_duration(remaining.nanos())),
         about: StoredClient::from_json(row.client_info.as_bytes())
             .map(|client| client.info_for_claim(row.claim)),

@@ -37,7 +37,7 @@ pub(crate) fn boot_clock() -> io::Result<BootClock> {
 
     Ok(BootClock {
         id: id_of(HOST_NAMESPACE),
-        legacy_id: (offset_ns == 0).then(|| id_of(namespace)),
+        namespace_id: Some(id_of(namespace)),
         offset_ns,
     })
 }

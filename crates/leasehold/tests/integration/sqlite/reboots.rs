@@ -133,6 +133,16 @@ async fn recent_cooldown_of_a_sandbox_is_kept() {
 }
 
 #[tokio::test]
+async fn killed_holder_in_a_sandbox_survives_a_clock_jump() {
+    let db = leave_hold("state = 0, span_ns = 10e9").await;
+    let before_jump = std::time::SystemTime::now() - Duration::from_secs(20);
+    let file = std::fs::File::options().write(true).open(db.path());
+    file.unwrap().set_modified(before_jump).unwrap();
+
+    assert!(is_busy_for_new_client(&db).await);
+}
+
+#[tokio::test]
 async fn recent_write_counts_if_it_is_only_in_the_wal() {
     let db = leave_hold("state = 0").await;
     let killed = db.raw();

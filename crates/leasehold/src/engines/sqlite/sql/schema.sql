@@ -1,7 +1,7 @@
 -- Purpose: the tables of a lock database, schema 1. Run once, in the transaction that also sets application_id and user_version.
 -- Times are nanoseconds of CLOCK_BOOTTIME; `boot` identifies that clock.
 -- `span_ns` is the time from the last write of a row to `ends_ns`; `version` rises with each write by the row's owner.
--- It starts at 2^62 if `boot` names a time namespace that has the host's clock.
+-- If `boot` names a time namespace, `about` can have its offset from the host's clock in the field `time_namespace`.
 -- `watch_*`: when a process of another boot first saw this version of the row, by that process's clock.
 
 -- The last token of all resources; one row.
