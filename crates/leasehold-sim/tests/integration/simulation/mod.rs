@@ -113,6 +113,10 @@ fn seeds_that_found_bugs_pass() {
             "a waiter's unacknowledged requests made a record grow without bound",
         ),
         (
+            300,
+            "Redlock force-released a waiter while its votes were split",
+        ),
+        (
             1368,
             "an acquire did not wait for an in-flight read of the store's clock",
         ),

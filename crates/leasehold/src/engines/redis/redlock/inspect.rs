@@ -24,6 +24,9 @@ use std::time::Duration;
 /// How long to wait for the remaining servers once a majority has replied.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// How long to wait for them if only their votes can show which claim holds the lock.
+const SPLIT_VOTE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// A lock and its gate, as one server has them.
 struct View {
     lock: LockView,
@@ -72,7 +75,9 @@ pub(super) async fn inspect_lock(
     deadline: Instant,
 ) -> Result<Inspection, Error> {
     let name = &resource;
-    let reads = gather(quorum, deadline, async |member| {
+    let is_split =
+        |reads: &[(View, Registries)]| is_split(quorum, reads.iter().map(|read| &read.0));
+    let reads = gather(quorum, deadline, is_split, async |member| {
         let conn = member.node.driver_conn()?;
         let view = read_view(&member, &conn, name, deadline).await?;
         let registries = read_registries(&member.locks, &conn, view.claims(), deadline).await;
@@ -98,7 +103,8 @@ pub(super) async fn list_locks(
     let timeout = deadline.since(quorum.runtime.now());
 
     // No deadline: a registry can be large. If a server stalls while sending one, its read fails.
-    let registries = gather(quorum, Instant::FAR, async |member| {
+    let never_split = |_: &[Registries]| false;
+    let registries = gather(quorum, Instant::FAR, never_split, async |member| {
         let conn = member.node.read_connection().await?;
         read_all_registries(&member.locks, &conn, timeout)
             .await
@@ -114,7 +120,8 @@ pub(super) async fn list_locks(
     let inspections = resources.into_iter().map(|resource| async {
         let name = &resource;
         let deadline = quorum.runtime.now() + timeout;
-        let views = gather(quorum, deadline, async |member| {
+        let is_split = |views: &[View]| is_split(quorum, views.iter());
+        let views = gather(quorum, deadline, is_split, async |member| {
             let conn = member.node.read_connection().await?;
             read_view(&member, &conn, name, deadline).await
         });
@@ -156,6 +163,7 @@ async fn read_view(
 async fn gather<T, F>(
     quorum: &Arc<Quorum>,
     mut deadline: Instant,
+    is_split: impl Fn(&[T]) -> bool,
     read: impl Fn(Arc<Member>) -> F,
 ) -> Result<Vec<T>, Error>
 where
@@ -174,8 +182,14 @@ where
             Ok(reply) => results.push(reply),
             Err(error) => errors.push(error),
         }
-        if results.len() == quorum.majority() {
-            deadline = deadline.min(quorum.runtime.now() + STRAGGLER_TIMEOUT);
+
+        if results.len() >= quorum.majority() {
+            let timeout = if is_split(&results) {
+                SPLIT_VOTE_TIMEOUT
+            } else {
+                STRAGGLER_TIMEOUT
+            };
+            deadline = deadline.min(quorum.runtime.now() + timeout);
         }
     }
 
@@ -288,24 +302,9 @@ fn merge_views(
 
 /// Returns the value that a majority of the servers may have, and its remaining lease there.
 fn find_holder<'a>(quorum: &Quorum, views: &'a [View]) -> Option<(&'a Record, Option<Duration>)> {
-    let missing = quorum.members.len() - views.len();
-    let mut records: BTreeMap<Option<ClaimId>, Vec<&LockState>> = BTreeMap::new();
-    for state in views
-        .iter()
-        .map(|view| &view.lock.holder)
-        .filter(|state| state.record != Record::Free)
-    {
-        records
-            .entry(parse_vote(state).map(|vote| vote.claim))
-            .or_default()
-            .push(state);
-    }
-
-    // A server that did not reply may have the same value, so it counts in its favour.
-    let mut states = records
-        .into_values()
-        .max_by_key(Vec::len)
-        .filter(|states| states.len() + missing >= quorum.majority())?;
+    let mut states = candidates(quorum, views.iter())
+        .into_iter()
+        .max_by_key(Vec::len)?;
 
     // Longest first. A lease that never expires is the longest.
     states.sort_by_key(|state| std::cmp::Reverse(state.left.unwrap_or(Duration::MAX)));
@@ -319,4 +318,30 @@ fn find_holder<'a>(quorum: &Quorum, views: &'a [View]) -> Option<(&'a Record, Op
         parse_vote(state).map(|vote| (vote.state != VoteState::Live, vote.ballot))
     })?;
     Some((&record.record, last.left))
+}
+
+fn is_split<'a>(quorum: &Quorum, views: impl ExactSizeIterator<Item = &'a View>) -> bool {
+    candidates(quorum, views).len() > 1
+}
+
+/// Returns the votes for each claim that may have a majority.
+fn candidates<'a>(
+    quorum: &Quorum,
+    views: impl ExactSizeIterator<Item = &'a View>,
+) -> Vec<Vec<&'a LockState>> {
+    let missing = quorum.members.len() - views.len();
+
+    let mut votes: BTreeMap<Option<ClaimId>, Vec<&LockState>> = BTreeMap::new();
+    for state in views.map(|view| &view.lock.holder) {
+        if state.record != Record::Free {
+            let claim = parse_vote(state).map(|vote| vote.claim);
+            votes.entry(claim).or_default().push(state);
+        }
+    }
+
+    // A server that did not reply may have the same value, so it counts in its favour.
+    votes
+        .into_values()
+        .filter(|states| states.len() + missing >= quorum.majority())
+        .collect()
 }
