@@ -164,8 +164,13 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         let is_first = self.waiters.is_empty();
         let ticket = self.waiters.push(task, deadline);
 
+        if let Some(pool) = &mut self.pool {
+            pool.timeout = deadline.since(now);
+            return ticket;
+        }
+
         match self.stage {
-            Stage::Idle if self.pool.is_none() => self.stage = Stage::NeedsClaim,
+            Stage::Idle => self.stage = Stage::NeedsClaim,
             Stage::Held(..) if is_first => self.prepare_hand_off(now),
             _ => {}
         }
@@ -238,7 +243,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         self.claims.push(holder);
 
         match &mut self.pool {
-            Some(pool) => pool.add(claim, self.waiters.last_ticket()),
+            Some(pool) => pool.add(now, claim),
             None => self.stage = Stage::Waiting(claim, None),
         }
     }
@@ -426,7 +431,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             if !is_shareable {
                 self.on_pooled_claim_ended(now, claim, failed);
             } else if let Some(token) = granted {
-                self.grant_from_pool(claim, token);
+                self.grant_from_pool(now, claim, token);
             }
             return;
         }

@@ -4,28 +4,34 @@
 //! so most grants arrive too late. A pooled claim outlives such a task: its grant goes to the one
 //! that has then waited longest. It is never handed off, so several tasks can hold at once.
 //!
-//! Only a limited number of the claims wait in the store. The limit settles where a claim waits as
-//! long as a task does, so that other clients' waiters can still reach the front in time.
+//! Only a limited number of the claims wait in the store. The limit settles at the number of tasks
+//! that would get a grant in time with claims of their own. So a request has about the same chance
+//! in each client, whether or not that client has a pool.
 
-use super::{LocalQueue, QueueEvent, QueueOptions, Ticket};
+use super::{LocalQueue, QueueEvent, QueueOptions};
 use crate::claim::ClaimId;
 use crate::holder::{Failed, Input, RequestError};
 use crate::time::Instant;
 use crate::token::Token;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 #[derive(Debug)]
 pub(super) struct Pool {
     /// Oldest first, and at most one for each waiting task.
     waiting: Vec<WaitingClaim>,
     limit: usize,
+    /// How many grants have missed their claim's deadline since the limit last fell.
+    overdue_grants: usize,
+    /// The timeout of the task that joined last.
+    pub(super) timeout: Duration,
 }
 
 #[derive(Debug)]
 struct WaitingClaim {
     id: ClaimId,
-    /// The last task that joined before this claim started.
-    newest_task: Ticket,
+    /// When a task would have withdrawn this claim, had it been that task's own.
+    deadline: Instant,
 }
 
 impl Pool {
@@ -33,8 +39,9 @@ impl Pool {
         self.waiting.len() < self.limit.min(tasks)
     }
 
-    pub(super) fn add(&mut self, id: ClaimId, newest_task: Ticket) {
-        self.waiting.push(WaitingClaim { id, newest_task });
+    pub(super) fn add(&mut self, now: Instant, id: ClaimId) {
+        let deadline = now + self.timeout;
+        self.waiting.push(WaitingClaim { id, deadline });
     }
 
     pub(super) fn oldest_claim(&self) -> Option<ClaimId> {
@@ -45,6 +52,22 @@ impl Pool {
         let index = self.waiting.iter().position(|claim| claim.id == id)?;
         Some(self.waiting.remove(index))
     }
+
+    fn adjust_limit(&mut self, is_in_time: bool, tasks: usize) {
+        if is_in_time {
+            if self.limit < tasks {
+                self.limit += 1;
+            }
+            return;
+        }
+
+        // With a claim for one task in four, three overdue grants balance one that is in time.
+        self.overdue_grants += 1;
+        if self.overdue_grants + 1 >= tasks.div_ceil(self.limit) {
+            self.overdue_grants = 0;
+            self.limit = (self.limit - 1).max(1);
+        }
+    }
 }
 
 impl<T, E: RequestError> LocalQueue<T, E> {
@@ -53,6 +76,8 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         let pool = Pool {
             waiting: Vec::new(),
             limit: 1,
+            overdue_grants: 0,
+            timeout: Duration::ZERO,
         };
         LocalQueue {
             pool: Some(pool),
@@ -67,18 +92,13 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             .is_some_and(|pool| pool.waiting.len() < self.waiters.len())
     }
 
-    pub(super) fn grant_from_pool(&mut self, claim: ClaimId, token: Token) {
+    pub(super) fn grant_from_pool(&mut self, now: Instant, claim: ClaimId, token: Token) {
         let Some(pool) = &mut self.pool else { return };
         let Some(granted) = pool.remove(claim) else {
             return;
         };
 
-        let has_outlived_its_tasks = self.waiters.first_ticket() > Some(granted.newest_task);
-        if has_outlived_its_tasks {
-            pool.limit = (pool.limit - 1).max(1);
-        } else if pool.limit < self.waiters.len() {
-            pool.limit += 1;
-        }
+        pool.adjust_limit(now <= granted.deadline, self.waiters.len());
 
         let task = self.waiters.pop().expect("each waiting claim has a task");
         self.events

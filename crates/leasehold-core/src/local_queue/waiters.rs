@@ -51,16 +51,8 @@ impl<T> Waiters<T> {
 
     /// Removes the task that has waited longest.
     pub(super) fn pop(&mut self) -> Option<T> {
-        self.remove(self.first_ticket()?)
-    }
-
-    pub(super) fn first_ticket(&self) -> Option<Ticket> {
-        self.tasks.keys().next().copied()
-    }
-
-    /// The ticket that was issued last, even if its task has left.
-    pub(super) fn last_ticket(&self) -> Ticket {
-        self.last
+        let first = *self.tasks.keys().next()?;
+        self.remove(first)
     }
 
     pub(super) fn first(&self) -> Option<&T> {
