@@ -465,7 +465,8 @@ impl JobTask {
             LockKind::Mutex | LockKind::Leader => client.mutex(name)?,
             LockKind::Permits(permits) => client
                 .semaphore(name, self.scenario.permits)?
-                .permits(permits),
+                .permits(permits)
+                .local_queue(!self.scenario.hosts[self.job.host].is_old_version),
             LockKind::Read => client.rw_lock(name)?.read(),
             LockKind::Write | LockKind::Downgrade => client.rw_lock(name)?.write(),
         };

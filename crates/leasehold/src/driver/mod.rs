@@ -115,8 +115,6 @@ impl EventRouter {
         let router = self.clone();
         let capacity_router = self.clone();
         let park_router = self.clone();
-        let next_router = self.clone();
-        let missed_router = self.clone();
         let events = EventSender::new(move |event| {
             if let Some(driver) = router.driver() {
                 driver.deliver(event);
@@ -131,21 +129,24 @@ impl EventRouter {
                     driver.park(claim, reason);
                 }
             })
-            .with_next_in_line_handler(move |claim| {
-                if let Some(driver) = next_router.driver() {
-                    driver.extend_entry(claim);
-                }
-            })
-            .with_missed_grant_handler(move |claim| {
-                if let Some(driver) = missed_router.driver() {
-                    driver.on_missed_grant(claim);
-                }
-            })
+            .with_next_in_line_handler(self.route(Driver::extend_entry))
+            .with_missed_grant_handler(self.route(Driver::on_missed_grant))
+            .with_old_client_handler(self.route(Driver::on_old_client))
             .with_capacity_handler(move |claim, in_use| {
                 if let Some(driver) = capacity_router.driver() {
                     driver.report_capacity(claim, in_use);
                 }
             })
+    }
+
+    /// Returns a handler that calls `method` for as long as the driver exists.
+    fn route(&self, method: fn(&Arc<Driver>, ClaimId)) -> impl Fn(ClaimId) + use<> {
+        let router = self.clone();
+        move |claim| {
+            if let Some(driver) = router.driver() {
+                method(&driver, claim);
+            }
+        }
     }
 
     fn driver(&self) -> Option<Arc<Driver>> {

@@ -16,12 +16,16 @@ const MAX_WASTED_GRANTS: u32 = 6;
 /// It ends when no waiter has timed out for so long.
 const RECOVERY_DELAY: Duration = Duration::from_secs(1);
 
+/// An old client counts as gone when no record has named one for so long.
+const OLD_CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
+
 #[derive(Default)]
 pub(super) struct Overload {
     wasted_grants: u32,
     ends_at: Option<Instant>,
     /// The timeout of the last waiter that reached it during an overload.
     timeout: Duration,
+    has_old_client_until: Option<Instant>,
 }
 
 impl Overload {
@@ -35,6 +39,7 @@ impl Overload {
                 wasted_grants: 0,
                 ends_at: Some(now + RECOVERY_DELAY),
                 timeout,
+                ..*self
             };
         }
     }
@@ -50,6 +55,11 @@ impl Driver {
         self.step(pool, |step| {
             let overload = &step.state.overload;
 
+            // An old client swaps the record for each of its waiters. A pool's few writes would
+            // rarely get through in between, so its client would lose its share of the permits.
+            if overload.has_old_client_until > Some(step.now) {
+                return false;
+            }
             // A more patient waiter outlasts those ahead of it, so it needs no pool.
             if timeout > overload.timeout * 3 / 2 {
                 return false;
@@ -77,6 +87,19 @@ impl Driver {
     pub(super) fn on_missed_grant(self: &Arc<Driver>, claim: ClaimId) {
         if let Some(queue) = self.queue_of(claim) {
             self.step(&queue, |step| step.mark_granted(claim));
+        }
+    }
+
+    pub(super) fn on_old_client(self: &Arc<Driver>, claim: ClaimId) {
+        let Some(queue) = self.queue_of(claim) else {
+            return;
+        };
+
+        let pool = self.queues.locked().get(&queue.spec);
+        if let Some(pool) = pool {
+            self.step(&pool, |step| {
+                step.state.overload.has_old_client_until = Some(step.now + OLD_CLIENT_TIMEOUT);
+            });
         }
     }
 

@@ -53,6 +53,7 @@ pub struct EventSender {
     on_parked: Option<Arc<dyn Fn(ClaimId, Parked) + Send + Sync>>,
     on_next_in_line: Option<Arc<dyn Fn(ClaimId) + Send + Sync>>,
     on_missed_grant: Option<Arc<dyn Fn(ClaimId) + Send + Sync>>,
+    on_old_client: Option<Arc<dyn Fn(ClaimId) + Send + Sync>>,
     labels: Labels,
     monitoring: Arc<Monitoring>,
     read_only: bool,
@@ -89,6 +90,7 @@ impl EventSender {
             on_parked: None,
             on_next_in_line: None,
             on_missed_grant: None,
+            on_old_client: None,
             labels: Labels::default(),
             monitoring: Arc::default(),
             read_only: false,
@@ -131,6 +133,16 @@ impl EventSender {
     ) -> EventSender {
         EventSender {
             on_missed_grant: Some(Arc::new(handler)),
+            ..self
+        }
+    }
+
+    pub(crate) fn with_old_client_handler(
+        self,
+        handler: impl Fn(ClaimId) + Send + Sync + 'static,
+    ) -> EventSender {
+        EventSender {
+            on_old_client: Some(Arc::new(handler)),
             ..self
         }
     }
@@ -207,6 +219,14 @@ impl EventSender {
     /// not deferred, so it must not be called inside `Engine::send`.
     pub(crate) fn missed_grant(&self, claim: ClaimId) {
         if let Some(handler) = &self.on_missed_grant {
+            handler(claim);
+        }
+    }
+
+    /// Reports that a client of version 0.6.0 or earlier contends for the lock of `claim`. This is
+    /// not deferred, so it must not be called inside `Engine::send`.
+    pub(crate) fn old_client(&self, claim: ClaimId) {
+        if let Some(handler) = &self.on_old_client {
             handler(claim);
         }
     }

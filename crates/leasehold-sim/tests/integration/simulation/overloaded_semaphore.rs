@@ -86,6 +86,42 @@ fn permits_stay_busy_in_a_store_without_notifications() {
 }
 
 #[test]
+fn new_clients_keep_their_share_beside_old_ones() {
+    let [mut scenario, _, _] = stores();
+    scenario.round_trip = MS * 5;
+    add_requests(&mut scenario, 4, MS * 7, START..SECOND * 16);
+    for host in &mut scenario.hosts[..2] {
+        host.is_old_version = true;
+    }
+
+    let (old, new): (Vec<_>, Vec<_>) = run(&scenario)
+        .into_iter()
+        .partition(|attempt| attempt.job.host < 2);
+
+    let [old, new] = [old, new].map(|attempts| grants_in(&attempts, SECOND * 6..SECOND * 16));
+    assert!(old.min(new) * 4 > old + new, "{old} and {new}");
+}
+
+#[test]
+fn busy_client_keeps_its_share_beside_quiet_ones() {
+    let [_, mut scenario, _] = stores();
+    scenario.round_trip = MS * 20;
+    add_requests(&mut scenario, 1, MS * 7, START..SECOND * 16);
+    add_requests(&mut scenario, 6, MS * 17, START..SECOND * 16);
+    // Calls of equal length would let every pooled claim wait for the same number of rounds.
+    for (job, number) in scenario.jobs.iter_mut().zip(0..) {
+        job.work = CALL / 2 + MS * (number * 37 % 100);
+    }
+
+    let (busy, quiet): (Vec<_>, Vec<_>) = run(&scenario)
+        .into_iter()
+        .partition(|attempt| attempt.job.host == 0);
+
+    let [busy, quiet] = [busy, quiet].map(|attempts| grants_in(&attempts, SECOND * 8..SECOND * 16));
+    assert!(busy > quiet && quiet * 5 > busy, "{busy} and {quiet}");
+}
+
+#[test]
 fn timeouts_that_waste_no_grants_keep_arrival_order() {
     let [_, mut scenario, _] = stores();
     add_requests(&mut scenario, 1, MS * 80, START..SECOND * 8);

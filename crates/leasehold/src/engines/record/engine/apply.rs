@@ -166,7 +166,15 @@ impl<S: RecordStore> Locks<S> {
         }
 
         let sent_at = self.runtime.now();
-        let version = match self.write(name, &cached.stored, &text, &messages).await? {
+        let write = self.write(name, &cached.stored, &text, &messages).await?;
+
+        let has_waiters_for_permits =
+            update.record.capacity > 1 && !update.record.places.is_empty();
+        if has_waiters_for_permits && text::has_old_client(&text) {
+            self.claims.events.old_client(requests[0].claim);
+        }
+
+        let version = match write {
             Write::Done(version) => version,
             // Only a `create` with a queue entry appends, and this file passes none. So here and
             // below, `Appended` just carries the current record, like `Conflict`.

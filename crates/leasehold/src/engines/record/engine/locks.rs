@@ -29,12 +29,7 @@ pub(super) struct Locks<S> {
 
 impl<S: RecordStore> Locks<S> {
     pub(super) fn new(store: S, context: &Context, claims: Claims) -> Locks<S> {
-        let edit_support = edit_support_of(&store);
-        let client_line = if edit_support == EditSupport::None {
-            text::client_line(context.client, context.client_info())
-        } else {
-            text::editing_client_line(context.client, context.client_info())
-        };
+        let (edit_support, client_line) = describe_client(&store, context);
 
         Locks {
             store,
@@ -129,10 +124,16 @@ impl<S: RecordStore> Locks<S> {
     }
 }
 
-fn edit_support_of(store: &impl RecordStore) -> EditSupport {
+/// Returns what this client can edit, and its line in a record.
+fn describe_client(store: &impl RecordStore, context: &Context) -> (EditSupport, String) {
+    let info = context.client_info();
+
     #[cfg(feature = "_simulation")]
     if crate::runtime::hooks::current().is_some_and(|simulator| simulator.is_old_version()) {
-        return EditSupport::None;
+        return (EditSupport::None, text::client_line(context.client, info));
     }
-    store.edit_support()
+
+    let support = store.edit_support();
+    let line = text::marked_client_line(context.client, info, support != EditSupport::None);
+    (support, line)
 }

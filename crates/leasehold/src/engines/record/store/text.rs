@@ -22,9 +22,20 @@ pub(crate) fn client_line(client: u64, info: &ClientInfo) -> String {
 /// Starts the JSON of a client that edits. Earlier versions ignore the field.
 const EDITS_MARK: &str = r#"{"edits":1,"#;
 
-/// Like [`client_line`], for a client that edits records, and whose swaps pause the edits of others.
-pub(crate) fn editing_client_line(client: u64, info: &ClientInfo) -> String {
-    client_line(client, info).replacen('{', EDITS_MARK, 1)
+/// Starts the JSON of any other client after version 0.6.0.
+const NO_EDITS_MARK: &str = r#"{"edits":0,"#;
+
+/// Like [`client_line`], but says whether the client edits records, and pauses edits for its swaps.
+pub(crate) fn marked_client_line(client: u64, info: &ClientInfo, edits: bool) -> String {
+    let mark = if edits { EDITS_MARK } else { NO_EDITS_MARK };
+    client_line(client, info).replacen('{', mark, 1)
+}
+
+/// True if a record's text names a client of version 0.6.0 or earlier.
+pub(crate) fn has_old_client(text: &str) -> bool {
+    text.lines()
+        .filter_map(read_line)
+        .any(|(_, json)| !json.starts_with(EDITS_MARK) && !json.starts_with(NO_EDITS_MARK))
 }
 
 /// Parses a stored record.
