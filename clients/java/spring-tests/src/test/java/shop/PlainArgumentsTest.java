@@ -40,7 +40,7 @@ class PlainArgumentsTest extends BillingFixture {
           }
         });
 
-    assertThat(app.warnings()).isEmpty();
+    assertThat(app.warnings()).allMatch(warning -> warning.contains("has loaded all members"));
   }
 
   @Test

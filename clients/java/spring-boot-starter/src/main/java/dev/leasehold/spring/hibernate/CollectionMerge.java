@@ -123,7 +123,15 @@ final class CollectionMerge {
   }
 
   private void installStandIn() {
-    StandIn.install(refresh, owner, property, own, stored);
+    boolean mayHideMembers =
+        own.wasInitialized()
+            && refresh.history.mayBeFiltered(entry, tables())
+            && rows.of(own).size() < rows.of(stored).size();
+
+    StandIn standIn = StandIn.install(refresh, owner, property, own, stored);
+    if (mayHideMembers) {
+      refresh.hooks.afterTransaction(standIn::adviseIfFullyLoaded);
+    }
   }
 
   /** An unchanged collection counts as the request's own. */

@@ -171,10 +171,12 @@ final class HibernateSession implements JpaSession {
       return;
     }
 
+    Consumer<String> methodAdvice =
+        text -> advice.accept(ClassUtils.getQualifiedMethodName(call.getMethod()) + " " + text);
     List<String> warnings = new ArrayList<>();
     try (StoredCopies copies = new StoredCopies(session)) {
       warnings.addAll(arguments.doubts(copies));
-      warnings.addAll(new SessionRefresh(session, copies, arguments).run());
+      warnings.addAll(new SessionRefresh(session, copies, arguments, methodAdvice).run());
     } catch (StaleStateException e) {
       throw new ObjectOptimisticLockingFailureException(String.valueOf(e.getMessage()), e);
     } catch (PersistenceException e) {

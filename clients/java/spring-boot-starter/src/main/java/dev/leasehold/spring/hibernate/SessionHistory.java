@@ -332,6 +332,10 @@ final class SessionHistory implements SessionEventListener {
     return flushed.contains(collection);
   }
 
+  boolean wasLazilyLoaded(@Nullable CollectionEntry collection) {
+    return lazilyLoaded.contains(collection);
+  }
+
   boolean mayBeFiltered(CollectionEntry collection, Set<String> tables) {
     return !lazilyLoaded.contains(collection) && !Collections.disjoint(filteredTables, tables);
   }

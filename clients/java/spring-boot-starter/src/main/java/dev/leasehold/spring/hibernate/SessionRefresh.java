@@ -8,6 +8,7 @@ import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.function.Consumer;
 import org.hibernate.Hibernate;
 import org.hibernate.LockMode;
 import org.hibernate.collection.spi.PersistentCollection;
@@ -47,6 +48,9 @@ final class SessionRefresh {
   final StoredCopies copies;
   final Set<String> warnings = new LinkedHashSet<>();
 
+  /** Logs a text after the fenced method's name. Unlike a warning, it never fails the call. */
+  final Consumer<String> advice;
+
   /** The entities whose row another writer has updated or deleted. */
   final Set<EntityKey> changedElsewhere = new HashSet<>();
 
@@ -56,7 +60,11 @@ final class SessionRefresh {
   /** The session's entities from before the refresh, which may load further ones. */
   private final Map<EntityKey, ManagedEntity> entities = new LinkedHashMap<>();
 
-  SessionRefresh(SessionImplementor session, StoredCopies copies, CallArguments arguments) {
+  SessionRefresh(
+      SessionImplementor session,
+      StoredCopies copies,
+      CallArguments arguments,
+      Consumer<String> advice) {
     this.session = session;
     this.context = session.getPersistenceContextInternal();
     this.history = SessionHistory.of(session);
@@ -64,6 +72,7 @@ final class SessionRefresh {
     this.arguments = arguments;
     this.columns = new ColumnValues(session);
     this.copies = copies;
+    this.advice = advice;
   }
 
   /** Returns the warnings about what was left as it is. */

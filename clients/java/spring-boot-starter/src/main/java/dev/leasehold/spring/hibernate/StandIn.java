@@ -60,7 +60,7 @@ final class StandIn {
     this.replacement = owner.replaceCollection(property, own);
   }
 
-  static void install(
+  static StandIn install(
       SessionRefresh refresh,
       ManagedEntity owner,
       int property,
@@ -73,6 +73,17 @@ final class StandIn {
     standIn.takeUnflushedChanges();
     refresh.hooks.beforeFlush(standIn::noteChanges);
     refresh.hooks.afterTransaction(standIn::giveBack);
+    return standIn;
+  }
+
+  /** Without a fence, the method would have seen its caller's members, and it may rely on that. */
+  void adviseIfFullyLoaded() {
+    if (refresh.history.wasLazilyLoaded(context.getCollectionEntry(replacement))) {
+      refresh.advice.accept(
+          ("has loaded all members of %s, although an earlier query of the request may have"
+                  + " filtered them: if the method needs that filter, repeat the query inside it")
+              .formatted(role.getRole()));
+    }
   }
 
   /** Loading another owner's collection must not fill this one ahead of the method's query. */
