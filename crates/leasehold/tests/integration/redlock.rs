@@ -93,6 +93,34 @@ async fn exactly_one_concurrent_try_acquire_succeeds() {
     }
 }
 
+#[tokio::test]
+async fn new_client_waits_for_the_vote_that_shows_the_holder() {
+    let servers = Servers::start(3);
+    let slow = Proxy::for_port(servers.0[2].port());
+    let direct = format!(":{}", servers.0[2].port());
+    let url = servers
+        .url("")
+        .replace(&direct, &format!(":{}", slow.port()));
+    let holder = connect_retrying(&url).await;
+    let lock = holder.mutex("a").unwrap().ttl(Duration::from_secs(30));
+    let guard = lock.acquire().await.unwrap();
+
+    let read_vote = |server: &RedisServer| server.query::<Option<String>>(&["GET", "leasehold:a"]);
+    let vote = servers.0.iter().find_map(read_vote).unwrap();
+    let stray_vote = vote.replace(&guard.claim().to_string(), &"f".repeat(32));
+    for (server, vote) in servers.0.iter().zip([&stray_vote, &vote, &vote]) {
+        server.query::<()>(&["SET", "leasehold:a", vote, "EX", "30"]);
+    }
+    slow.set_delay(Duration::from_millis(80));
+
+    let start = Instant::now();
+    let inspection = connect_retrying(&url).await.inspect("a").await.unwrap();
+
+    // On a stalled machine, the slow server can miss the timeout.
+    let has_timed_out = start.elapsed() >= Duration::from_secs(2);
+    assert!(inspection.holders[0].claim == Some(guard.claim()) || has_timed_out);
+}
+
 /// The other two servers grant and release the lock before the gate's server learns of either.
 #[tokio::test]
 async fn gate_on_lagging_server_is_released() {

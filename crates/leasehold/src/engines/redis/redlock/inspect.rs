@@ -27,6 +27,8 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long to wait for them if only their votes can show which claim holds the lock.
 const SPLIT_VOTE_TIMEOUT: Duration = Duration::from_secs(2);
 
+const CONNECT_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
 /// A lock and its gate, as one server has them.
 struct View {
     lock: LockView,
@@ -78,6 +80,11 @@ pub(super) async fn inspect_lock(
     let is_split =
         |reads: &[(View, Registries)]| is_split(quorum, reads.iter().map(|read| &read.0));
     let reads = gather(quorum, deadline, is_split, async |member| {
+        // A new client is ready with a majority, but a slower server may have the deciding vote.
+        while member.node.is_connecting() {
+            quorum.runtime.sleep(CONNECT_POLL_INTERVAL).await;
+        }
+
         let conn = member.node.driver_conn()?;
         let view = read_view(&member, &conn, name, deadline).await?;
         let registries = read_registries(&member.locks, &conn, view.claims(), deadline).await;

@@ -246,6 +246,12 @@ impl Node {
         }
     }
 
+    /// True until the first attempt to open the driver's connection has ended.
+    pub(crate) fn is_connecting(&self) -> bool {
+        let links = self.links.locked();
+        !self.is_closed() && links.get(ConnKind::Driver).is_none() && links.error.is_none()
+    }
+
     /// Returns the connection for bulk reads. Fails immediately if the server is known to be down.
     pub(crate) async fn read_connection(self: &Arc<Node>) -> Result<Arc<Connection>, Error> {
         self.driver_conn()?;
