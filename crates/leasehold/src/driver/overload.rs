@@ -5,6 +5,7 @@
 use super::Driver;
 use super::acquire::LockSpec;
 use super::queue::{AcquireResult, LockQueue};
+use crate::engine::Reach;
 use crate::runtime::Unpoisoned;
 use leasehold_core::{ClaimId, Failed, Instant};
 use std::sync::Arc;
@@ -16,8 +17,8 @@ const MAX_WASTED_GRANTS: u32 = 6;
 /// It ends when no waiter has timed out for so long.
 const RECOVERY_DELAY: Duration = Duration::from_secs(1);
 
-/// An old client counts as gone when no record has named one for so long.
-const OLD_CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Old clients count as gone when the engine has not reported them for so long.
+const OLD_CLIENT_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(super) struct Overload {
@@ -52,6 +53,11 @@ impl Driver {
         pool: &Arc<LockQueue>,
         timeout: Duration,
     ) -> bool {
+        // Without a network, a wasted grant costs too little to give up the arrival order.
+        if self.engine.capabilities().reach != Reach::Network {
+            return false;
+        }
+
         self.step(pool, |step| {
             let overload = &step.state.overload;
 

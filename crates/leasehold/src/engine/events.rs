@@ -223,7 +223,7 @@ impl EventSender {
         }
     }
 
-    /// Reports that a client of version 0.6.0 or earlier contends for the lock of `claim`. This is
+    /// Reports that clients of version 0.6.0 or earlier crowd the queue of `claim`. This is
     /// not deferred, so it must not be called inside `Engine::send`.
     pub(crate) fn old_client(&self, claim: ClaimId) {
         if let Some(handler) = &self.on_old_client {

@@ -103,6 +103,19 @@ fn new_clients_keep_their_share_beside_old_ones() {
 }
 
 #[test]
+fn permits_stay_busy_beside_a_quiet_old_client() {
+    let [mut scenario, _, _] = stores();
+    scenario.round_trip = MS * 20;
+    add_requests(&mut scenario, 1, SECOND * 2, START..SECOND * 8);
+    add_requests(&mut scenario, 2, MS * 7, START..SECOND * 8);
+    scenario.hosts[0].is_old_version = true;
+
+    let grants = grants_in(&run(&scenario), SECOND * 6..SECOND * 8);
+
+    assert!(grants >= 50, "{grants}");
+}
+
+#[test]
 fn busy_client_keeps_its_share_beside_quiet_ones() {
     let [_, mut scenario, _] = stores();
     scenario.round_trip = MS * 20;

@@ -168,9 +168,7 @@ impl<S: RecordStore> Locks<S> {
         let sent_at = self.runtime.now();
         let write = self.write(name, &cached.stored, &text, &messages).await?;
 
-        let has_waiters_for_permits =
-            update.record.capacity > 1 && !update.record.places.is_empty();
-        if has_waiters_for_permits && text::has_old_client(&text) {
+        if is_crowded_by_old_clients(&update.record, &text) {
             self.claims.events.old_client(requests[0].claim);
         }
 
@@ -397,6 +395,15 @@ impl<S: RecordStore> Locks<S> {
             )
             .await
     }
+}
+
+/// True if so many waiters of a shared lock belong to old clients that these keep swapping its record.
+fn is_crowded_by_old_clients(record: &Record, text: &str) -> bool {
+    const MIN_WAITERS: usize = 6;
+
+    record.capacity > 1
+        && record.places.len() >= MIN_WAITERS
+        && text::ClientLines::new(text, "").count_old_waiters(record) >= MIN_WAITERS
 }
 
 /// The result of applying requests to a record.

@@ -31,13 +31,6 @@ pub(crate) fn marked_client_line(client: u64, info: &ClientInfo, edits: bool) ->
     client_line(client, info).replacen('{', mark, 1)
 }
 
-/// True if a record's text names a client of version 0.6.0 or earlier.
-pub(crate) fn has_old_client(text: &str) -> bool {
-    text.lines()
-        .filter_map(read_line)
-        .any(|(_, json)| !json.starts_with(EDITS_MARK) && !json.starts_with(NO_EDITS_MARK))
-}
-
 /// Parses a stored record.
 ///
 /// # Errors
@@ -86,6 +79,19 @@ impl<'a> ClientLines<'a> {
                 .filter_map(|line| Some((read_line(line)?.0, line)))
                 .collect(),
         )
+    }
+
+    /// Counts the waiters whose clients have version 0.6.0 or earlier.
+    pub(crate) fn count_old_waiters(&self, record: &Record) -> usize {
+        let is_old = |client: &u64| {
+            let line = self.0.get(client).and_then(|line| read_line(line));
+            line.is_some_and(|(_, json)| {
+                !json.starts_with(EDITS_MARK) && !json.starts_with(NO_EDITS_MARK)
+            })
+        };
+
+        let clients = record.places.iter().map(|entry| entry.claim.client());
+        clients.filter(is_old).count()
     }
 
     /// False if the record names a client whose swaps would never succeed among edits.
