@@ -51,6 +51,19 @@ export class KeepAlive {
   }
 }
 
+/** Resolves in a callback of its own from the event loop, after all pending ticks. */
+export function nextTurn(): Promise<void> {
+  const { port1, port2 } = new MessageChannel();
+
+  return new Promise((resolve) => {
+    port1.once("message", () => {
+      port1.close();
+      resolve();
+    });
+    port2.postMessage(null);
+  });
+}
+
 const resolved = Promise.resolve();
 
 /** Calls back in a microtask. */

@@ -5,6 +5,7 @@ import { InvalidRequestError } from "./errors.js";
 import { invalid } from "./options.js";
 import { warnOnce } from "./protocol.js";
 import { checkResult } from "./results.js";
+import { nextTurn } from "./timers.js";
 
 /** MariaDB counts as `mysql`. */
 export type Database = "postgres" | "mysql";
@@ -80,6 +81,10 @@ function generalTransaction(database: Database, callback: ExecuteSql): Transacti
   setImmediate(() => (hasWaited = true));
 
   async function execute(sql: string): Promise<unknown> {
+    // Prisma batches a transaction's statements of one tick, and silently skips those after a failed
+    // one. More errors are expected after the first, so each statement then gets a tick of its own.
+    if (hasReportedError) await nextTurn();
+
     try {
       return await call(sql);
     } catch (error) {
