@@ -4,9 +4,9 @@
 //! so most grants arrive too late. A pooled claim outlives such a task: its grant goes to the one
 //! that has then waited longest. It is never handed off, so several tasks can hold at once.
 //!
-//! Only a limited number of the claims wait in the store. The limit settles at the number of tasks
-//! that would get a grant in time with claims of their own. So a request has about the same chance
-//! in each client, whether or not that client has a pool.
+//! Only a limited number of the claims wait in the store. The limit aims at the number of tasks
+//! that would get a grant in time with claims of their own, so that the pool keeps its share and
+//! other clients' waiters can still reach the front.
 
 use super::{LocalQueue, QueueEvent, QueueOptions};
 use crate::claim::ClaimId;
