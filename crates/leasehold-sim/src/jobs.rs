@@ -446,6 +446,7 @@ impl JobTask {
         timeout: Option<Duration>,
     ) -> Result<Vec<Guard>, Error> {
         let name = &*lock_name(self.job.lock);
+        let has_pool = !self.scenario.hosts[self.job.host].is_old_version;
         let lock = match self.job.kind {
             LockKind::Leader if timeout.is_none() => {
                 let election = client.election(name)?.with(|lock| self.configure(lock));
@@ -466,9 +467,11 @@ impl JobTask {
             LockKind::Permits(permits) => client
                 .semaphore(name, self.scenario.permits)?
                 .permits(permits)
-                .local_queue(!self.scenario.hosts[self.job.host].is_old_version),
-            LockKind::Read => client.rw_lock(name)?.read(),
-            LockKind::Write | LockKind::Downgrade => client.rw_lock(name)?.write(),
+                .local_queue(has_pool),
+            LockKind::Read => client.rw_lock(name)?.read().local_queue(has_pool),
+            LockKind::Write | LockKind::Downgrade => {
+                client.rw_lock(name)?.write().local_queue(has_pool)
+            }
         };
         let lock = self.configure(lock);
 

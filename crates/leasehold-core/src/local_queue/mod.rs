@@ -15,7 +15,7 @@
 //! claim thus waits at most one tenure per claim ahead of it: [`TENURE_LIMIT`] plus the hold in
 //! progress.
 //!
-//! The tasks of a semaphore share several claims instead: see [`LocalQueue::with_pool`].
+//! The tasks of any other lock share several claims instead: see [`LocalQueue::with_pool`].
 //!
 //! The driver calls a method for each input. It then polls [`LocalQueue::needs_claim`],
 //! [`LocalQueue::poll_request`] and [`LocalQueue::poll_event`] until none has anything left, and

@@ -1,4 +1,4 @@
-//! Lets the tasks that wait for an overloaded semaphore share a *pool* of claims.
+//! Lets the tasks that wait for an overloaded semaphore or read-write lock share a *pool* of claims.
 //!
 //! With one claim for each task, the first claim in the store's queue is always about to time out,
 //! so most grants arrive too late. A pooled claim outlives such a task: its grant goes to the one
@@ -25,6 +25,8 @@ pub(super) struct Pool {
     overdue_grants: usize,
     /// The timeout of the task that joined last.
     pub(super) timeout: Duration,
+    /// How long a task is expected to wait at most, whatever its timeout is.
+    longest_wait: Duration,
 }
 
 #[derive(Debug)]
@@ -40,7 +42,7 @@ impl Pool {
     }
 
     pub(super) fn add(&mut self, now: Instant, id: ClaimId) {
-        let deadline = now + self.timeout;
+        let deadline = now + self.timeout.min(self.longest_wait);
         self.waiting.push(WaitingClaim { id, deadline });
     }
 
@@ -78,10 +80,18 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             limit: 1,
             overdue_grants: 0,
             timeout: Duration::ZERO,
+            longest_wait: Duration::MAX,
         };
         LocalQueue {
             pool: Some(pool),
             ..LocalQueue::new(options)
+        }
+    }
+
+    /// Tells the pool how long its tasks really wait, since they may leave before their timeout.
+    pub fn set_longest_wait(&mut self, longest_wait: Duration) {
+        if let Some(pool) = &mut self.pool {
+            pool.longest_wait = longest_wait;
         }
     }
 

@@ -2,10 +2,11 @@
 //!
 //! A `LockSpec` describes what the task wants, and selects its `LockQueue`. Tasks that wait for a
 //! mutex usually share a queue, and with it one claim in the store. Those of an overloaded semaphore
-//! share a queue with a pool of claims. Any other acquire gets a queue of its own. The task receives
-//! its hold, or the failure, through a oneshot channel.
+//! or read-write lock share a queue with a pool of claims. Any other acquire gets a queue of its own.
+//! The task receives its hold, or the failure, through a oneshot channel.
 
 use super::hold::{ActiveHold, HoldState, to_release_result};
+use super::overload::TrackedWait;
 use super::queue::{AcquireResult, LockQueue, QueueMode};
 use super::{Driver, ResumedHold, shutdown_error};
 use crate::error::Error;
@@ -26,7 +27,7 @@ pub(crate) struct LockSpec {
     pub(crate) policy: HoldPolicy,
     /// True if an acquire returns only once the full TTL is in force.
     pub(crate) full_ttl: bool,
-    /// False if each acquire makes its own claim. Read-write locks always do.
+    /// False if each acquire makes its own claim.
     pub(crate) use_local_queue: bool,
     /// Shown instead of the client's label.
     pub(crate) label: Option<Arc<str>>,
@@ -35,8 +36,8 @@ pub(crate) struct LockSpec {
 }
 
 impl LockSpec {
-    pub(super) fn is_semaphore(&self) -> bool {
-        !matches!(self.permits.capacity(), 1 | PermitRequest::READERS)
+    pub(super) fn is_mutex(&self) -> bool {
+        self.permits == PermitRequest::MUTEX
     }
 }
 
@@ -122,13 +123,14 @@ impl Driver {
         let may_share = mode == QueueMode::Wait && lock.use_local_queue;
         let shared_queue = || lock.queue.get_or_init(|| self.shared_queue(lock));
 
-        let semaphore_timeout = match limit {
-            WaitLimit::For(timeout) if may_share && lock.is_semaphore() => Some(timeout),
-            _ => None,
+        let tracked_wait = if may_share && self.can_pool(lock) {
+            Some(TrackedWait::start(self, shared_queue(), limit))
+        } else {
+            None
         };
-        let is_shared = match semaphore_timeout {
-            Some(timeout) => self.should_pool(shared_queue(), timeout),
-            None => may_share && lock.permits == PermitRequest::MUTEX,
+        let is_shared = match &tracked_wait {
+            Some(wait) => wait.should_pool(),
+            None => may_share && lock.is_mutex(),
         };
         let queue = if is_shared {
             Arc::clone(shared_queue())
@@ -143,8 +145,8 @@ impl Driver {
         }
 
         let result = pending.wait().await;
-        if let Some(timeout) = semaphore_timeout {
-            self.record_wait(shared_queue(), timeout, &result);
+        if let Some(wait) = tracked_wait {
+            wait.finish(&result);
         }
 
         match result {

@@ -1,9 +1,9 @@
-//! Notices that a semaphore's grants reach waiters that have left, and moves new ones to a pool.
+//! Notices that a shared lock's grants reach waiters that have left, and moves new ones to a pool.
 //!
 //! Otherwise each acquire has its own claim, which keeps the exact arrival order between clients.
 
 use super::Driver;
-use super::acquire::LockSpec;
+use super::acquire::{LockSpec, WaitLimit};
 use super::queue::{AcquireResult, LockQueue};
 use crate::engine::Reach;
 use crate::runtime::Unpoisoned;
@@ -14,8 +14,11 @@ use std::time::Duration;
 /// An overload starts when so many grants in a row have come too late for their tasks.
 const MAX_WASTED_GRANTS: u32 = 6;
 
-/// It ends when no waiter has timed out for so long.
+/// It ends when no waiter has given up for so long.
 const RECOVERY_DELAY: Duration = Duration::from_secs(1);
+
+/// A wait that is cancelled after so long counts as a timeout, which callers often enforce that way.
+const MIN_CANCELLED_WAIT: Duration = Duration::from_millis(100);
 
 /// Old clients count as gone when the engine has not reported them for so long.
 const OLD_CLIENT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -24,8 +27,10 @@ const OLD_CLIENT_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) struct Overload {
     wasted_grants: u32,
     ends_at: Option<Instant>,
-    /// The timeout of the last waiter that reached it during an overload.
+    /// The timeout of the last waiter that gave up during an overload.
     timeout: Duration,
+    /// The longest wait since the overload began. It stands in for the timeout of tasks that cancel.
+    longest_wait: Duration,
     has_old_client_until: Option<Instant>,
 }
 
@@ -34,31 +39,64 @@ impl Overload {
         self.ends_at > Some(now)
     }
 
-    fn on_timeout(&mut self, now: Instant, timeout: Duration) {
-        if self.wasted_grants >= MAX_WASTED_GRANTS || self.is_active(now) {
-            *self = Overload {
-                wasted_grants: 0,
-                ends_at: Some(now + RECOVERY_DELAY),
-                timeout,
-                ..*self
-            };
+    fn on_grant(&mut self, waited: Duration) {
+        self.wasted_grants = 0;
+        self.longest_wait = self.longest_wait.max(waited);
+    }
+
+    fn on_timeout(&mut self, now: Instant, timeout: Duration, waited: Duration) {
+        if self.is_active(now) {
+            self.longest_wait = self.longest_wait.max(waited);
+        } else if self.wasted_grants >= MAX_WASTED_GRANTS {
+            self.longest_wait = waited;
+        } else {
+            return;
         }
+
+        self.wasted_grants = 0;
+        self.ends_at = Some(now + RECOVERY_DELAY);
+        self.timeout = timeout;
     }
 }
 
-impl Driver {
-    /// True if a new waiter joins the pool, and false if it makes its own claim.
-    pub(super) fn should_pool(
-        self: &Arc<Driver>,
-        pool: &Arc<LockQueue>,
-        timeout: Duration,
-    ) -> bool {
-        // Without a network, a wasted grant costs too little to give up the arrival order.
-        if self.engine.capabilities().reach != Reach::Network {
-            return false;
-        }
+/// A task's wait for a shared lock, inside or outside its pool. Dropping it records how it ended.
+pub(super) struct TrackedWait<'a> {
+    driver: &'a Arc<Driver>,
+    pool: &'a Arc<LockQueue>,
+    started_at: Instant,
+    timeout: Duration,
+    outcome: WaitOutcome,
+}
 
-        self.step(pool, |step| {
+enum WaitOutcome {
+    Cancelled,
+    Granted,
+    TimedOut,
+    Failed,
+}
+
+impl<'a> TrackedWait<'a> {
+    pub(super) fn start(
+        driver: &'a Arc<Driver>,
+        pool: &'a Arc<LockQueue>,
+        limit: WaitLimit,
+    ) -> TrackedWait<'a> {
+        let timeout = match limit {
+            WaitLimit::For(timeout) => timeout,
+            _ => Duration::MAX,
+        };
+        TrackedWait {
+            driver,
+            pool,
+            started_at: driver.runtime.now(),
+            timeout,
+            outcome: WaitOutcome::Cancelled,
+        }
+    }
+
+    /// True if the task joins the pool, and false if it makes its own claim.
+    pub(super) fn should_pool(&self) -> bool {
+        self.driver.step(self.pool, |step| {
             let overload = &step.state.overload;
 
             // An old client swaps the record for each of its waiters. A pool's few writes would
@@ -67,7 +105,7 @@ impl Driver {
                 return false;
             }
             // A more patient waiter outlasts those ahead of it, so it needs no pool.
-            if timeout > overload.timeout * 3 / 2 {
+            if self.timeout.saturating_sub(overload.timeout) > overload.timeout / 2 {
                 return false;
             }
             // With a claim of its own, this task would overtake those that have none yet.
@@ -75,18 +113,38 @@ impl Driver {
         })
     }
 
-    /// Records how a wait for a semaphore has ended, inside or outside its pool.
-    pub(super) fn record_wait(
-        self: &Arc<Driver>,
-        pool: &Arc<LockQueue>,
-        timeout: Duration,
-        result: &AcquireResult,
-    ) {
-        self.step(pool, |step| match result {
-            Ok(_) => step.state.overload.wasted_grants = 0,
-            Err(Failed::Held(_)) => step.state.overload.on_timeout(step.now, timeout),
-            Err(_) => {}
+    pub(super) fn finish(mut self, result: &AcquireResult) {
+        self.outcome = match result {
+            Ok(_) => WaitOutcome::Granted,
+            Err(Failed::Held(_)) => WaitOutcome::TimedOut,
+            Err(_) => WaitOutcome::Failed,
+        };
+    }
+}
+
+impl Drop for TrackedWait<'_> {
+    fn drop(&mut self) {
+        self.driver.step(self.pool, |step| {
+            let waited = step.now.since(self.started_at);
+            let state = &mut *step.state;
+
+            match self.outcome {
+                WaitOutcome::Granted => state.overload.on_grant(waited),
+                WaitOutcome::Cancelled if waited < MIN_CANCELLED_WAIT => {}
+                WaitOutcome::Cancelled | WaitOutcome::TimedOut => {
+                    state.overload.on_timeout(step.now, self.timeout, waited);
+                }
+                WaitOutcome::Failed => {}
+            }
+            state.machine.set_longest_wait(state.overload.longest_wait);
         });
+    }
+}
+
+impl Driver {
+    /// Without a network, a wasted grant costs too little to give up the arrival order.
+    pub(super) fn can_pool(&self, lock: &LockSpec) -> bool {
+        !lock.is_mutex() && self.engine.capabilities().reach == Reach::Network
     }
 
     /// In a store without notifications, only a waiter's withdrawal reveals its late grant.
@@ -109,8 +167,8 @@ impl Driver {
         }
     }
 
-    pub(super) fn record_wasted_grant(self: &Arc<Driver>, semaphore: &LockSpec) {
-        let pool = self.queues.locked().get(semaphore);
+    pub(super) fn record_wasted_grant(self: &Arc<Driver>, lock: &LockSpec) {
+        let pool = self.queues.locked().get(lock);
         if let Some(pool) = pool {
             self.step(&pool, |step| {
                 let overload = &mut step.state.overload;

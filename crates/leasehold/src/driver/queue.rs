@@ -7,8 +7,8 @@
 //!
 //! The tasks of a queue share one claim, and hold the lock through it in turn. Each gets an
 //! `ActiveHold` of its own, which its guard reads. A queue can have several claims, because earlier
-//! ones may still be releasing, or because it is the pool of a semaphore. A *tick* gives the machine
-//! the current time and no other input.
+//! ones may still be releasing, or because it is a pool. A *tick* gives the machine the current time
+//! and no other input.
 
 use super::acquire::LockSpec;
 use super::hold::{self, ActiveHold, LossCallback};
@@ -60,7 +60,7 @@ pub(super) struct QueueState {
     pub(super) last_claim: Option<ClaimId>,
     /// How many tasks wait for a slot, as far as the observers know.
     pub(super) tasks_without_slot: usize,
-    /// Only the pool of a semaphore uses this, also for the tasks that wait outside it.
+    /// Only a pool uses this, also for the tasks that wait outside it.
     pub(super) overload: Overload,
     /// The next tick on the driver thread, for all timers of the state machine.
     driver_timer: Option<TimerKey>,
@@ -112,7 +112,7 @@ pub(super) struct DeferredEffects {
     tokens_to_cancel: Vec<CancellationToken>,
     /// Callbacks of holds that were not lost.
     callbacks_to_drop: Vec<LossCallback>,
-    /// The queue of a semaphore whose grant no task has taken.
+    /// The queue of a shared lock whose grant no task has taken.
     wasted_grant: Option<Arc<LockQueue>>,
     /// The shards whose waiting claims this thread has to admit.
     pub(super) shards_to_admit: SmallVec<[u64; 1]>,
@@ -125,7 +125,7 @@ impl LockQueue {
 
     /// Creates a queue for any number of waiting tasks.
     pub(super) fn shared(spec: LockSpec, driver: &Driver) -> Arc<LockQueue> {
-        if spec.is_semaphore() {
+        if !spec.is_mutex() {
             return LockQueue::with_machine(spec, QueueMode::Wait, driver, LocalQueue::with_pool);
         }
         LockQueue::new(spec, QueueMode::Wait, driver)
@@ -617,7 +617,7 @@ impl QueueStep<'_> {
             self.effects.callbacks_to_drop.append(&mut state.on_lost);
             drop(state);
             self.effects.changed_holds.push(hold);
-        } else if claim.was_granted && self.queue.spec.is_semaphore() {
+        } else if claim.was_granted && !self.queue.spec.is_mutex() {
             self.effects.wasted_grant = Some(Arc::clone(self.queue));
         }
 

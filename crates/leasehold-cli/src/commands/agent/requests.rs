@@ -495,10 +495,18 @@ impl AcquireRequest {
         }
     }
 
+    /// A mutex's hand-off in the local queue bypasses the store, and so its cooldown. After a loss,
+    /// `lock_delay` must also apply to this client's own waiters, so it disables that queue.
+    fn uses_local_queue(&self) -> bool {
+        let is_mutex = matches!(
+            self.options().share,
+            Share::Mutex | Share::Permits(Permits { capacity: 1, .. })
+        );
+        !is_mutex || self.lock_delay_ms == 0
+    }
+
     fn lock(&self, client: &Client, name: &str) -> Result<Lock, Error> {
-        // A hand-off in the local queue bypasses the store, and so its cooldown. After a loss,
-        // `lock_delay` must also apply to this client's own waiters, so it disables that queue.
-        let lock = build_lock(client, name, &self.options())?.local_queue(self.lock_delay_ms == 0);
+        let lock = build_lock(client, name, &self.options())?.local_queue(self.uses_local_queue());
         Ok(match &self.label {
             Some(label) => lock.label(label),
             None => lock,
@@ -526,6 +534,24 @@ mod tests {
             (req.wait_ms, req.permits, req.lock_delay_ms),
             (None, None, 0)
         );
+    }
+
+    #[test]
+    fn lock_delay_disables_only_the_local_queue_of_a_mutex() {
+        for (kind, expected) in [
+            ("", false),
+            (r#","permits":[1,1]"#, false),
+            (r#","permits":[1,2]"#, true),
+            (r#","shared":false"#, true),
+        ] {
+            let line = format!(r#"{{"id":2,"do":"acquire","name":"a","lock_delay_ms":1{kind}}}"#);
+            let (_, AgentRequest::Acquire(request)) = parse(line.as_bytes(), VERSION).unwrap()
+            else {
+                panic!()
+            };
+
+            assert_eq!(request.uses_local_queue(), expected, "{kind}");
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ mod edits;
 mod floods;
 mod hot_lock;
 mod latency_changes;
-mod overloaded_semaphore;
+mod overloaded_locks;
 mod redis;
 mod workloads;
 

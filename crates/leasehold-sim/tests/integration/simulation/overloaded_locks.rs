@@ -1,4 +1,4 @@
-//! A semaphore whose waiters time out keeps its permits busy, and starves no client.
+//! A semaphore or read-write lock whose waiters time out stays busy, and starves no client.
 
 use super::workloads::{START, stores};
 use crate::support::{MS, SECOND};
@@ -73,6 +73,54 @@ fn permits_stay_busy_while_waiters_time_out() {
             _ => panic!("{attempt:?}"),
         }
     }
+}
+
+#[test]
+fn each_kind_stays_busy_whether_waiters_time_out_or_cancel() {
+    let kinds = [
+        (LockKind::Permits(1), 50),
+        (LockKind::Write, 10),
+        (LockKind::Downgrade, 8),
+    ];
+
+    for (kind, min_grants) in kinds {
+        for cancels in [false, true] {
+            let [_, mut scenario, _] = stores();
+            scenario.round_trip = MS * 20;
+            add_requests(&mut scenario, 2, MS * 10, START..SECOND * 8);
+            for job in &mut scenario.jobs {
+                job.kind = kind;
+                job.cancels = cancels;
+            }
+
+            let grants = grants_in(&run(&scenario), SECOND * 6..SECOND * 8);
+
+            assert!(grants >= min_grants, "{kind:?}, {cancels}: {grants}");
+        }
+    }
+}
+
+#[test]
+fn neither_readers_nor_writers_starve() {
+    let [_, mut scenario, _] = stores();
+    scenario.round_trip = MS * 20;
+    add_requests(&mut scenario, 3, MS * 10, START..SECOND * 14);
+    for (job, number) in scenario.jobs.iter_mut().zip(0..) {
+        job.kind = if number * 37 % 100 < 30 {
+            LockKind::Write
+        } else {
+            LockKind::Read
+        };
+    }
+
+    let (readers, writers): (Vec<_>, Vec<_>) = run(&scenario)
+        .into_iter()
+        .partition(|attempt| attempt.job.kind == LockKind::Read);
+
+    let [reads, writes] =
+        [readers, writers].map(|attempts| grants_in(&attempts, SECOND * 8..SECOND * 14));
+    // About 43 turns fit into this period.
+    assert!(reads.min(writes) >= 15, "{reads} and {writes}");
 }
 
 #[test]
