@@ -29,7 +29,8 @@ pub(super) struct Overload {
     ends_at: Option<Instant>,
     /// The timeout of the last waiter that gave up during an overload.
     timeout: Duration,
-    /// The longest wait since the overload began. It stands in for the timeout of tasks that cancel.
+    /// How long that waiter waited, or a later one that waited longer for its grant. It stands in
+    /// for the timeout of tasks that cancel.
     longest_wait: Duration,
     has_old_client_until: Option<Instant>,
 }
@@ -45,17 +46,15 @@ impl Overload {
     }
 
     fn on_timeout(&mut self, now: Instant, timeout: Duration, waited: Duration) {
-        if self.is_active(now) {
-            self.longest_wait = self.longest_wait.max(waited);
-        } else if self.wasted_grants >= MAX_WASTED_GRANTS {
-            self.longest_wait = waited;
-        } else {
-            return;
+        if self.wasted_grants >= MAX_WASTED_GRANTS || self.is_active(now) {
+            *self = Overload {
+                wasted_grants: 0,
+                ends_at: Some(now + RECOVERY_DELAY),
+                timeout,
+                longest_wait: waited,
+                ..*self
+            };
         }
-
-        self.wasted_grants = 0;
-        self.ends_at = Some(now + RECOVERY_DELAY);
-        self.timeout = timeout;
     }
 }
 

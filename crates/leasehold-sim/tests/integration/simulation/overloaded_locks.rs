@@ -101,6 +101,27 @@ fn each_kind_stays_busy_whether_waiters_time_out_or_cancel() {
 }
 
 #[test]
+fn one_long_wait_does_not_let_a_pool_starve_patient_clients() {
+    let [_, mut scenario, _] = stores();
+    scenario.round_trip = MS * 20;
+    add_requests(&mut scenario, 1, MS * 10, START..SECOND * 14);
+    for job in &mut scenario.jobs {
+        job.timeout = Some(SECOND / 2);
+        job.cancels = true;
+    }
+    scenario.jobs.extend([
+        Job::new(LockKind::Permits(PERMITS), SECOND * 3, SECOND * 3),
+        Job::new(LockKind::Permits(1), SECOND * 4, CALL),
+    ]);
+    add_requests(&mut scenario, 1, SECOND / 4, SECOND * 11..SECOND * 13);
+
+    let mut attempts = run(&scenario);
+
+    attempts.retain(|attempt| attempt.job.host == 1);
+    assert_eq!(grants_in(&attempts, SECOND * 11..SECOND * 14), 8);
+}
+
+#[test]
 fn neither_readers_nor_writers_starve() {
     let [_, mut scenario, _] = stores();
     scenario.round_trip = MS * 20;
