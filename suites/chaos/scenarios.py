@@ -25,7 +25,7 @@ from chaos.promises import survivable
 from chaos.stores.base import Store
 from chaos.stores.consensus import Etcd, ZooKeeper
 from chaos.stores.databases import Fallback, MariaDb, PgBouncer, Postgres
-from chaos.stores.redis import Cluster, Redis, Redlock, Sentinel
+from chaos.stores.redis import SENTINEL_PORT, Cluster, Redis, Redlock, Sentinel
 from chaos.workload import make_lock
 from leasehold_lock import Held, Lock, LockError, Locks, Terms
 
@@ -153,6 +153,31 @@ def durable_failover(stage: Stage, mode: str) -> None:
     assert not granted, f"{granted} locks had two holders"
 
 
+def planned_failover(stage: Stage, mode: str) -> None:
+    """Check that the new primary has every lock that was granted around `SENTINEL FAILOVER`."""
+    store = stage.store
+    assert isinstance(store, Sentinel)
+    names = [f"job-{number}" for number in range(40)]
+    first, second = stage.client(), stage.client()
+    (old_primary,) = store.primaries()
+    acquire(first.lock("warm-up")).release()
+
+    with ThreadPoolExecutor(len(names)) as pool:
+        waits = []
+        for index, name in enumerate(names):
+            waits.append(pool.submit(acquire, make_lock(first, name, mode, stage.lock_options)))
+            time.sleep(0.1)
+            if index == 10:
+                store.query("s2", "SENTINEL FAILOVER main", SENTINEL_PORT)
+    store.fail_over(old_primary, durable=False)
+    time.sleep(2)  # until both clients have polled the sentinels
+
+    twice = [name for name in names if second.lock(name).acquire(blocking=False)]
+    assert not twice, f"two holders: {twice}"
+    for wait in waits:
+        wait.result().release()
+
+
 def abandoned_sessions(stage: Stage) -> None:
     """Check that a minute after some partitions, the server has no connections left over."""
     grants = [0] * 4
@@ -269,6 +294,7 @@ SCENARIOS: dict[str, Callable[..., None]] = {
     for scenario in (
         outage_after_wait,
         durable_failover,
+        planned_failover,
         abandoned_sessions,
         late_acquire,
         cluster_failover,

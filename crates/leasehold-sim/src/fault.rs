@@ -66,6 +66,13 @@ pub enum FaultKind {
     PrimaryVanishes,
     /// A replica is promoted, and the old primary accepts writes until the end of the fault.
     SplitBrain,
+    /// `SENTINEL FAILOVER`: a replica is announced and promoted, but the sentinels name the old
+    /// primary until the end of the fault.
+    PlannedFailover,
+    /// A replica is announced, but never promoted. The sentinels give up at the end of the fault.
+    AbortedFailover,
+    /// Redis sees the host's connections close, as when its process is killed.
+    CloseConnections,
     /// The slot of the first lock moves to another shard.
     MigrateSlot,
     /// One of the three sentinels keeps naming the first primary.
@@ -123,13 +130,15 @@ pub enum Effect {
 impl FaultKind {
     /// True if it happens in the store, and so to all clients.
     pub(crate) fn is_in_store(self) -> bool {
+        use FaultKind::{AbortedFailover, PlannedFailover, Restart, RestartEmpty, StaleSentinel};
         use FaultKind::{DeleteRecord, Flush, ForgetScripts, MigrateSlot, ReplicationLag};
-        use FaultKind::{Restart, RestartEmpty, StaleSentinel};
 
         self.is_failover()
             || matches!(
                 self,
-                DeleteRecord
+                AbortedFailover
+                    | PlannedFailover
+                    | DeleteRecord
                     | Flush
                     | ForgetScripts
                     | MigrateSlot

@@ -32,6 +32,17 @@ impl Call {
         &self.args
     }
 
+    /// Lets grants skip the waiter of this [`claim`] call while its client is disconnected.
+    #[must_use]
+    pub fn skippable(mut self) -> Call {
+        const WAIT: usize = 3;
+
+        if self.script.name == CLAIM.name && self.args[WAIT] == "1" {
+            self.args[WAIT] = "2".to_owned();
+        }
+        self
+    }
+
     /// Also declares the keys that the script gets as arguments. Some servers, such as Dragonfly,
     /// reject access to undeclared keys. Do not use this on a Cluster, which rejects a call while
     /// its declared keys are split between the two nodes of a migrating slot.

@@ -35,6 +35,10 @@
 //! entry expires, how much time must be left for a grant, its lock delay, and how many spare tokens
 //! it wants.
 //!
+//! Two leading zeros in `<spare>` mark a mutex waiter whose client this server could reach at its last
+//! request. A grant skips that waiter while its channel has no receiver. Scripts up to 0.7.0 read
+//! the same number, and skip no such waiter. Redlock's gate and claims for permits are never marked.
+//!
 //! A queue indexed by time, and a special path for the ordinary hand-off, would be slightly faster,
 //! but need much more Lua and more state in each client. So leaving the queue takes linear time.
 //!

@@ -22,7 +22,7 @@ impl Deployment {
             (["CLIENT", "SETNAME", _] | ["SELECT", "0"] | ["ASKING"], _) => ok(),
             (["PING"], _) => Resp::Status("PONG".to_owned()),
             (["SUBSCRIBE", channel], _) => {
-                self.session(session).channel = Some((*channel).to_owned());
+                self.session(session).channels.insert((*channel).to_owned());
                 Resp::Push(vec![bulk("subscribe"), bulk(channel), Resp::Int(1)])
             }
             (["HELLO", "3"], None) => Resp::List(vec![bulk("mode"), bulk("sentinel")]),
@@ -33,7 +33,7 @@ impl Deployment {
                 let primary = if is_stale {
                     ServerId { shard: 0, index: 0 }
                 } else {
-                    self.primary(0)
+                    self.outdated_primary.unwrap_or(self.primary(0))
                 };
                 Resp::List(vec![bulk(primary.host()), bulk(6379)])
             }
@@ -180,20 +180,22 @@ impl Deployment {
         Some(shard.offset)
     }
 
-    /// Publishes on a server, or on the sentinels for `None`. Returns the number of subscribers.
+    /// Publishes on a server, or on the sentinels for `None`. Counts only its own subscribers.
     pub(super) fn publish(&mut self, id: Option<ServerId>, channel: &str, message: &str) -> i64 {
         // In a Cluster, a primary's message reaches the subscribers of all nodes.
         let is_broadcast =
             self.slots.is_some() && id.is_some_and(|id| id == self.primary(id.shard));
         let subscribers = self.sessions.iter().filter(|(_, session)| {
-            (is_broadcast || session.server == id) && session.channel.as_deref() == Some(channel)
+            (is_broadcast || session.server == id) && session.channels.contains(channel)
         });
         let subscribers: Vec<u64> = subscribers.map(|(id, _)| *id).collect();
         let push = Resp::Push(["message", channel, message].map(bulk).into());
         subscribers
             .iter()
             .for_each(|session| self.queue_reply(*session, &push));
-        subscribers.len() as i64
+
+        let is_local = |session: &&u64| self.sessions[*session].server == id;
+        subscribers.iter().filter(is_local).count() as i64
     }
 }
 

@@ -16,6 +16,7 @@ use crate::fault::{Fault, FaultKind};
 use crate::history;
 use crate::network::{self, KEEPALIVE_TIMEOUT, Route, SYN_INTERVAL};
 use leasehold::simulation::Boxed;
+use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
@@ -32,7 +33,7 @@ pub(super) struct Session {
     pub(super) server: Option<ServerId>,
     /// True for the sentinel that `StaleSentinel` affects.
     pub(super) can_be_stale: bool,
-    pub(super) channel: Option<String>,
+    pub(super) channels: BTreeSet<String>,
     /// See [`Host::is_old_version`](crate::Host::is_old_version).
     pub(super) is_old_version: bool,
     /// True after `ASKING`.
@@ -85,7 +86,7 @@ fn accept(route: Route, server: Option<ServerId>, can_be_stale: bool) -> DuplexS
     let session = Session {
         server,
         can_be_stale,
-        channel: None,
+        channels: BTreeSet::new(),
         is_old_version: network::is_old_version(route.host),
         is_asking: false,
         offset: 0,
@@ -255,7 +256,8 @@ impl Deployment {
             .iter()
             .filter(|(_, session)| fault.affects(session.route.host));
         let ids: Vec<u64> = sessions.map(|(id, _)| *id).collect();
-        ids.into_iter().for_each(|id| self.close(id, true));
+        let is_silent = fault.kind == FaultKind::DeadConnections;
+        ids.into_iter().for_each(|id| self.close(id, is_silent));
     }
 
     /// Closes a connection. If it `is_silent`, the client learns of that only through TCP

@@ -20,6 +20,12 @@ const REJOIN_DELAY: Duration = Duration::from_secs(40);
 /// Sentinels report the new primary immediately, but publish the switch up to this much later.
 const MAX_ANNOUNCEMENT_DELAY: Duration = Duration::from_secs(1);
 
+/// The shortest time from a sentinel's choice of a replica to its promotion.
+const PROMOTION_DELAY: Duration = Duration::from_millis(50);
+
+/// How long the old primary still accepts writes after a planned switch.
+const DEMOTION_DELAY: Duration = Duration::from_secs(10);
+
 /// Injects a fault, unless its server is already down or a failover would leave no replica.
 pub(crate) async fn inject(fault: Fault) {
     if with(|redis| redis.shards.len()) <= fault.server {
@@ -39,13 +45,17 @@ pub(crate) async fn inject(fault: Fault) {
     match fault.kind {
         _ if !is_running => {}
         FaultKind::ForgetScripts => with(|redis| redis.server_mut(id).scripts.clear()),
-        FaultKind::DeadConnections => with(|redis| redis.kill_connections(fault)),
+        FaultKind::DeadConnections | FaultKind::CloseConnections => {
+            with(|redis| redis.kill_connections(fault))
+        }
         FaultKind::Flush => with(|redis| redis.flush_keys(id, fault)),
         FaultKind::Restart | FaultKind::RestartEmpty => restart(id, fault).await,
         FaultKind::PrimaryKilled | FaultKind::PrimaryVanishes if has_spare_replica => {
             fail_over(id, fault).await;
         }
         FaultKind::SplitBrain if has_spare_replica => split_brain(id, fault).await,
+        FaultKind::PlannedFailover if has_spare_replica => fail_over_as_planned(id, fault).await,
+        FaultKind::AbortedFailover if has_spare_replica => abort_failover(id, fault).await,
         FaultKind::MigrateSlot => migrate(fault).await,
         _ => {}
     }
@@ -91,8 +101,49 @@ async fn split_brain(old: ServerId, fault: Fault) {
 async fn promote(shard: usize) {
     with(|redis| redis.shards[shard].promote());
     sleep(with_random(|random| random.up_to(MAX_ANNOUNCEMENT_DELAY))).await;
+    announce("+switch-master", "primary");
+}
+
+/// Records no data loss, so the checkers excuse no second holder.
+async fn fail_over_as_planned(old: ServerId, fault: Fault) {
+    announce_selection(old);
+    sleep(PROMOTION_DELAY).await;
     with(|redis| {
-        redis.publish(None, "+switch-master", "primary");
+        redis.shards[old.shard].stop_replication();
+        redis.shards[old.shard].promote();
+        redis.disconnect(redis.primary(old.shard), false);
+        redis.outdated_primary = Some(old);
+    });
+
+    sleep_until(fault.until).await;
+    with(|redis| redis.outdated_primary = None);
+    announce("+switch-master", "primary");
+
+    sleep(DEMOTION_DELAY).await;
+    with(|redis| redis.demote(old));
+}
+
+async fn abort_failover(primary: ServerId, fault: Fault) {
+    announce_selection(primary);
+    sleep_until(fault.until).await;
+
+    let message = format!("master primary {} 6379", primary.host());
+    announce("-failover-abort-slave-timeout", &message);
+}
+
+fn announce_selection(primary: ServerId) {
+    let index = with(|redis| redis.shards[primary.shard].next_primary());
+    let replica = ServerId { index, ..primary }.host();
+    let message = format!(
+        "slave {replica}:6379 {replica} 6379 @ primary {} 6379",
+        primary.host()
+    );
+    announce("+selected-slave", &message);
+}
+
+fn announce(channel: &str, message: &str) {
+    with(|redis| {
+        redis.publish(None, channel, message);
         redis.flush_replies();
     });
 }

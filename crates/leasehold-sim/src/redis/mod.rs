@@ -61,6 +61,8 @@ impl RedisModel {
 struct Deployment {
     /// Each server of Redlock is a shard without replicas.
     shards: Vec<Shard>,
+    /// The old primary, while the sentinels have not noticed a promotion.
+    outdated_primary: Option<ServerId>,
     /// `None` except for a Cluster.
     slots: Option<Slots>,
     /// True for Redis 8.4, which releases an uncontended lock without a script.

@@ -140,15 +140,19 @@ impl Shard {
         !std::mem::take(&mut self.in_transit).is_empty()
     }
 
-    pub(super) fn promote(&mut self) {
+    /// The replica that a failover would promote.
+    pub(super) fn next_primary(&self) -> usize {
         let is_replica = |candidate: &Server| {
             candidate.state == ServerState::Running && !candidate.accepts_writes
         };
-        self.primary = self
-            .servers
+        self.servers
             .iter()
             .position(is_replica)
-            .expect("a replica is running");
+            .expect("a replica is running")
+    }
+
+    pub(super) fn promote(&mut self) {
+        self.primary = self.next_primary();
         let server = &mut self.servers[self.primary];
         server.keys = self.replica_keys.clone();
         server.accepts_writes = true;

@@ -1,6 +1,7 @@
 -- claim.lua: requests a lock. A repeated request extends the lease or the queue entry.
 -- KEYS    1 lock, 2 queue, 3 queue entries, 4 token counter
--- ARGV    1 claim, 2 channel prefix, 3 request number, 4 wait (1 or 0), 5 ttl_ms, 6 delay_ms,
+-- ARGV    1 claim, 2 channel prefix, 3 request number,
+--         4 wait (0, 1, or 2 to be skipped while its client is disconnected), 5 ttl_ms, 6 delay_ms,
 --         7 number of spare tokens wanted, 8 life_us of a queue entry, 9 its margin_us,
 --         10 "raise" to first raise the counter to the clock, as raise.lua does (optional)
 -- returns {GRANTED, token, spare}, {QUEUED or BUSY, left_ms, value}, STALE or CALL_AGAIN
@@ -21,7 +22,8 @@ local COUNTER = KEYS[4]
 local call = redis.call
 local claim = ARGV[1]
 local request = ARGV[3]
-local waits = ARGV[4] == '1'
+local waits = ARGV[4] ~= '0'
+local is_skippable = ARGV[4] == '2'
 local ttl_ms = tonumber(ARGV[5])
 local delay_ms = ARGV[6]
 local spare = ARGV[7]
@@ -83,6 +85,11 @@ if waits or not value then
     if entry then call('LREM', QUEUE, '1', claim) end
     call('RPUSH', QUEUE, claim)
   end
+
+  -- A live client can have no receiver on this server, as behind a proxy. It is never skipped.
+  local may_wait = value or queue_ms ~= PTTL_NO_KEY
+  local receivers = is_skippable and may_wait and ping(claim)
+  if type(receivers) == 'number' and receivers > 0 then spare = WAS_LISTENING .. spare end
 
   entry = string.format('%s %.0f %s %s %s', request, until_us, margin_us, delay_ms, spare)
   call('HSET', ENTRIES, claim, entry)

@@ -2,9 +2,17 @@
 -- KEYS    1 lock, 2 queue, 3 queue entries, 4 token counter
 -- ARGV    1 the claim that the script serves, 2 the prefix of each client's channel name
 
+-- Precedes the last field of an entry whose client was listening at its last request.
+local WAS_LISTENING = '00'
+
+-- Sends an empty message to a claim's client. Returns the number of receivers, or an error.
+local function ping(claim)
+  return redis.pcall('PUBLISH', ARGV[2] .. string.sub(claim, 1, CLIENT_ID_LENGTH), '')
+end
+
 -- Removes the next claim from the queue and makes it the holder. Returns one of:
 --   'requester', token, spare   `requester` holds the lock for `ttl_ms`
---   'waiter'                    another claim holds it until its entry would have expired
+--   'waiter', skipped           another claim holds it until its entry would have expired
 --   'none'                      no claim can be granted
 --   'unfinished'                the search must continue in another call
 local function grant_next(requester, ttl_ms)
@@ -20,6 +28,16 @@ local function grant_next(requester, ttl_ms)
   local time = call('TIME')
   local now_us = time[1] * 1000000 + time[2]
 
+  -- Redis writes last to the client that it had a message for first. So an empty message to our own
+  -- client lets the grant leave before our reply.
+  local is_reply_delayed = false
+  local function delay_reply(claim)
+    local own_client = string.sub(ARGV[1], 1, CLIENT_ID_LENGTH)
+    if is_reply_delayed or own_client == string.sub(claim, 1, CLIENT_ID_LENGTH) then return end
+    is_reply_delayed = true
+    ping(ARGV[1])
+  end
+
   local claim, request, until_us, margin_us, delay_ms, spare
   local left_us = 0
   local skipped = 0
@@ -34,8 +52,16 @@ local function grant_next(requester, ttl_ms)
       string.match(entry, '^(%d+) (%d+) (%d+) (%d+) (%d+)$')
     left_us = (until_us or 0) - now_us
 
-    -- An entry that is about to expire would give too short a lease, but keeps its position.
-    if left_us > 0 and left_us < tonumber(margin_us) and claim ~= requester then
+    -- An entry that is about to expire would give too short a lease, and a client that no longer
+    -- listens is probably dead. Both keep their position.
+    local is_waiter = left_us > 0 and claim ~= requester
+    local must_skip = is_waiter and left_us < tonumber(margin_us)
+    if is_waiter and not must_skip then
+      delay_reply(claim)
+      must_skip = string.sub(spare, 1, #WAS_LISTENING) == WAS_LISTENING and ping(claim) == 0
+    end
+
+    if must_skip then
       skipped = skipped + 1
       left_us = 0
     else
@@ -64,14 +90,9 @@ local function grant_next(requester, ttl_ms)
   call('SET', LOCK, value, 'PX', format('%.0f', left_us / 1000 + 1000 + delay_ms))
   call('PEXPIREAT', LOCK, format('%.0f', until_us / 1000 + 1 + delay_ms))
 
-  -- Redis writes last to the client that it had a message for first. So an empty message to our own
-  -- client lets the grant leave before our reply. Without permission to publish, the waiter finds
-  -- its grant with its next request.
-  local own_client = string.sub(ARGV[1], 1, CLIENT_ID_LENGTH)
+  -- Without permission to publish, the waiter finds its grant with its next request.
   local next_client = string.sub(claim, 1, CLIENT_ID_LENGTH)
-  if own_client ~= next_client then redis.pcall('PUBLISH', ARGV[2] .. own_client, '') end
-
   local message = format('granted %s %s %.0f %.0f', claim, request, token, spare)
   redis.pcall('PUBLISH', ARGV[2] .. next_client, message)
-  return 'waiter'
+  return 'waiter', skipped
 end

@@ -68,11 +68,11 @@ if held then
 end
 
 if held or not value then
-  local outcome = grant_next()
+  local outcome, skipped = grant_next()
   if held and outcome == 'unfinished' then return CALL_AGAIN end
   if held and outcome == 'none' then call('DEL', LOCK) end
 
-  local next_in_line = mode == 'hot' and call('LINDEX', QUEUE, '0')
+  local next_in_line = mode == 'hot' and call('LINDEX', QUEUE, skipped or 0)
   if next_in_line then
     local client = string.sub(next_in_line, 1, CLIENT_ID_LENGTH)
     redis.pcall('PUBLISH', channel_prefix .. client, 'next ' .. next_in_line)

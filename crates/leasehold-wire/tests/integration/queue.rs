@@ -483,3 +483,53 @@ fn out_of_memory_rejects_only_new_claims() {
     );
     assert!(lock.value().is_empty() && lock.has_no_queue());
 }
+
+/// Queues a skippable claim of another client, which listens on the returned connection if asked to.
+fn enqueue_skippable(lock: &mut Lock, id: ClaimId, listens: bool) -> Connection {
+    let mut listener = lock.server.connect();
+    if listens {
+        let channel = Space::new(Space::DEFAULT_PREFIX)
+            .unwrap()
+            .channel(id.client());
+        listener.send(&["SUBSCRIBE", &channel]);
+    }
+
+    let options = ClaimOptions {
+        no: ReqNo(1),
+        first: true,
+        wait: true,
+        spare: 0,
+    };
+    let call = claim(lock.keys.clone(), id, LONG_TERMS, options);
+    lock.connection.call(&call.skippable());
+    listener
+}
+
+#[test]
+fn only_waiter_that_stopped_listening_is_skipped() {
+    for next_listens in [true, false] {
+        let mut lock = Lock::held_by_first_claim();
+        let _killed = enqueue_skippable(&mut lock, ClaimId::new(2, 2), true);
+        lock.connection.send(&["CLIENT", "KILL", "TYPE", "pubsub"]);
+        let next = ClaimId::new(3, 3);
+        let _listener = enqueue_skippable(&mut lock, next, next_listens);
+
+        lock.release(1);
+
+        assert_eq!(lock.value(), format!("{next}+0"));
+        assert_eq!(lock.queue(), [2]);
+    }
+}
+
+#[test]
+fn releaser_that_may_not_publish_skips_no_waiter() {
+    let mut lock = Lock::held_by_first_claim();
+    let next = ClaimId::new(2, 2);
+    let _listener = enqueue_skippable(&mut lock, next, true);
+    lock.connection
+        .send(&["ACL", "SETUSER", "default", "-publish"]);
+
+    lock.release(1);
+
+    assert_eq!(lock.value(), format!("{next}+0"));
+}

@@ -65,6 +65,67 @@ async fn holder_and_waiter_survive_sentinel_failover() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lock_acquired_during_planned_failover_is_kept() {
+    let deployment = Deployment::start(1);
+    // With a single sentinel in its URL, the client has subscribed there once it is connected.
+    let leader = &deployment.sentinels[0];
+    let url = format!("redis+sentinel://127.0.0.1:{}/{PRIMARY_NAME}", leader.port);
+    let client = Client::connect(&url).await.unwrap();
+    let replica = &deployment.servers[1];
+
+    // The sentinel rejects this until it has inspected the replica.
+    while leader
+        .query::<()>(&["SENTINEL", "FAILOVER", PRIMARY_NAME])
+        .is_err()
+    {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    let read_role = || replica.try_query::<String>(&["INFO", "replication"]);
+    while !read_role().is_ok_and(|info| info.contains("role:master")) {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    // This reply passes the driver thread after the announcement, or fails with the switch.
+    let _ = client.inspect("a").await;
+    let guard = client.mutex("a").unwrap().acquire().await.unwrap();
+
+    assert_eq!(replica.query::<u32>(&["EXISTS", "leasehold:a"]), 1);
+    guard.release().await.unwrap();
+}
+
+#[cfg(feature = "diagnose")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn user_without_failover_channels_works_and_gets_a_note() {
+    use leasehold::diagnose::{Severity, diagnose};
+    let server = RedisServer::start();
+    let sentinel = Sentinel::start(server.port());
+    let run = |command: &str| {
+        sentinel
+            .query::<()>(&command.split(' ').collect::<Vec<_>>())
+            .unwrap()
+    };
+    run("ACL SETUSER app on >word +sentinel|get-master-addr-by-name +subscribe &+switch-master");
+    let login = "sentinel_user=app&sentinel_password=word";
+    let url = format!(
+        "redis+sentinel://127.0.0.1:{}/orders?{login}",
+        sentinel.port
+    );
+    let find_note = async || {
+        let findings = diagnose(&url, None).await.unwrap();
+        findings
+            .into_iter()
+            .find(|finding| finding.id == "sentinel.channels")
+    };
+
+    let client = Client::connect(&url).await.unwrap();
+    let _guard = client.mutex("a").unwrap().acquire().await.unwrap();
+    let note = find_note().await.unwrap();
+    assert_eq!(note.severity, Severity::Note);
+
+    run(note.remedy.unwrap().split_once(": ").unwrap().1);
+    assert_eq!(find_note().await, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_leave_old_primary_that_resumes() {
     let mut deployment = Deployment::start(1);
     let client = Client::connect(&deployment.url()).await.unwrap();

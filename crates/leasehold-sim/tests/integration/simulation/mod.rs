@@ -3,11 +3,13 @@
 mod aimed;
 mod busy;
 mod controls;
+mod disconnected_waiters;
 mod edits;
 mod floods;
 mod hot_lock;
 mod latency_changes;
 mod overloaded_locks;
+mod planned_failover;
 mod redis;
 mod workloads;
 

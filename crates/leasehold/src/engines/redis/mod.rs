@@ -274,6 +274,7 @@ impl Engine for RedisEngine {
 
     fn close(&self) -> EngineFuture<()> {
         let locks = Arc::clone(&self.locks);
+        locks.send_delayed_releases();
 
         // Stop the registry writer first, or it could recreate the registry after its removal.
         self.locks.closing.store(true, Ordering::Release);

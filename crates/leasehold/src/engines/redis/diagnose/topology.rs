@@ -49,6 +49,10 @@ pub(super) async fn check_sentinel(
         });
     }
 
+    for (sentinel, channels) in sentinels.denied_channels() {
+        findings.push(report_denied_channels(sentinel, &channels));
+    }
+
     findings.extend(
         check_server(
             Target {
@@ -63,6 +67,24 @@ pub(super) async fn check_sentinel(
         .await?,
     );
     Ok(findings)
+}
+
+/// This is only a note, since a warning would change the exit code for a user that works.
+fn report_denied_channels(sentinel: &Target, channels: &[&str]) -> Finding {
+    let address = &sentinel.address;
+    let user = sentinel.user.as_deref().unwrap_or("default");
+    let rules: Vec<String> = channels.iter().map(|name| format!("&{name}")).collect();
+
+    Finding::note(
+        "sentinel.channels",
+        "the sentinel does not announce failovers to this user",
+        format!("{address:?} denies SUBSCRIBE to {}", channels.join(", ")),
+    )
+    .means("clients notice a failover late, so a planned one can lose locks")
+    .remedy(format!(
+        "# on the sentinel {address:?}: ACL SETUSER {user} +subscribe {}",
+        rules.join(" ")
+    ))
 }
 
 /// Checks each primary of a Cluster.

@@ -198,11 +198,15 @@ impl Locks {
         // This raise does not count for the connection's other claims: they would overtake it if
         // the server has to ask for the script's source.
         let keys = self.keys(&request);
-        let call = if !options.first && self.may_have_proxy() {
+        let mut call = if !options.first && self.may_have_proxy() {
             raise_and_claim(keys, request.claim, request.terms, options)
         } else {
             claim(keys, request.claim, request.terms, options)
         };
+        if self.notifications.are_delivered() {
+            call = call.skippable();
+        }
+
         let script = Script::new(request, conn, call, on_claim_reply);
         let by_source = false;
         self.run(script, kind, by_source);

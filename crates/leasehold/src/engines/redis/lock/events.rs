@@ -6,6 +6,7 @@
 
 use super::locks::Locks;
 use super::notifications::Notifications;
+use super::pause::DelayedRequests;
 use super::tokens::CounterBounds;
 use crate::engine::location::MISSING_FALLBACK_WARNING;
 use crate::engine::{Context, Event};
@@ -92,6 +93,7 @@ impl Locks {
             registry_wake: Notify::new(),
             registry_stale: AtomicBool::new(false),
             claims: Mutex::default(),
+            delayed: DelayedRequests::default(),
             expiries: Mutex::default(),
             closing: AtomicBool::new(false),
             permits: OnceLock::new(),

@@ -1,6 +1,8 @@
 //! The shared state of one client's locks, and the dispatch of its requests.
 //!
-//! [`Locks::send`] sends a request before it returns, and the task that reads the reply handles it.
+//! [`Locks::send`] sends a request before it returns, except during a failover, and the task that
+//! reads the reply handles it.
+//!
 //! A request is resent only after a definite rejection, and only while no later request of its
 //! claim has been passed to the engine.
 //!
@@ -9,6 +11,7 @@
 use super::claim_table::ClaimTable;
 use super::expiries::Expiries;
 use super::notifications::Notifications;
+use super::pause::DelayedRequests;
 use super::permits::Permits;
 use super::release::Fanout;
 use super::tokens::CounterBounds;
@@ -45,6 +48,7 @@ pub(crate) struct Locks {
     /// True if the registry may have been lost, and must be rewritten in full.
     pub(crate) registry_stale: AtomicBool,
     pub(crate) claims: Mutex<ClaimTable>,
+    pub(super) delayed: DelayedRequests,
     /// When to remove cooldowns and detached holds from the registry.
     pub(crate) expiries: Mutex<Expiries>,
     /// The client info as JSON, without labels and usage counts.
@@ -130,6 +134,11 @@ impl Locks {
 
     /// See [`Engine::send`](crate::engine::Engine::send).
     pub(crate) fn send(self: &Arc<Locks>, request: Request) -> Option<Reply> {
+        let request = self.delay_during_failover(request)?;
+        self.send_now(request)
+    }
+
+    pub(super) fn send_now(self: &Arc<Locks>, request: Request) -> Option<Reply> {
         if self.is_closing() {
             return reject(&request, Error::unavailable("the engine is closed"));
         }

@@ -27,6 +27,10 @@ impl Locks {
             Some(Push::Granted { claim, .. }) if self.has_permits(claim) => {
                 self.events.send(Event::AskAgain(claim))
             }
+            // A client that has missed the failover's start may still release on the old primary.
+            Some(Push::Granted { claim, .. }) if self.current_failover().is_some() => {
+                self.events.send(Event::AskAgain(claim))
+            }
             Some(Push::Granted {
                 claim,
                 ask: request_no,

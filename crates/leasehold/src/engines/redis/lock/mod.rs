@@ -10,6 +10,7 @@ pub(super) mod inspect;
 pub(super) mod locks;
 pub(super) mod messages;
 pub(super) mod notifications;
+mod pause;
 pub(super) mod permits;
 pub(super) mod redirects;
 pub(super) mod registry;

@@ -112,13 +112,15 @@ pub(crate) async fn open_authenticated(
     .await
 }
 
-/// Connects to a sentinel, whose announcements go to `on_push`.
+/// Connects to a sentinel, whose messages on `channels` go to `on_push`. Also returns the channels
+/// that it has denied.
 pub(crate) async fn open_sentinel(
     target: &Target,
     watch: &Arc<DeadlineWatch>,
+    channels: &[&'static str],
     on_push: OnPush,
     deadline: Instant,
-) -> Result<Arc<Connection>, Error> {
+) -> Result<(Arc<Connection>, Vec<&'static str>), Error> {
     let target = &target.with_current_login(true).await;
     let (connection, hello) = open_authenticated(target, watch, on_push, deadline).await?;
 
@@ -130,6 +132,7 @@ pub(crate) async fn open_sentinel(
         )));
     }
 
+    let mut denied = Vec::new();
     if hello.is_some() {
         let handshaker = Handshaker {
             target,
@@ -137,10 +140,19 @@ pub(crate) async fn open_sentinel(
             runtime: &watch.runtime,
             deadline,
         };
-        handshaker.close_on_error(handshaker.subscribe("+switch-master").await)?;
+
+        // One denied channel would fail a command for all of them.
+        let subscribe = |channel: &&str| command(&["SUBSCRIBE", channel]);
+        let commands: Vec<Cmd> = channels.iter().map(subscribe).collect();
+        let replies = handshaker.close_on_error(handshaker.send(&commands).await)?;
+        for (channel, reply) in channels.iter().zip(replies) {
+            if matches!(reply, Reply::Error(..)) {
+                denied.push(*channel);
+            }
+        }
     }
 
-    Ok(connection)
+    Ok((connection, denied))
 }
 
 async fn connect(

@@ -7,6 +7,7 @@ pub(super) mod confirmations;
 pub(super) mod connection;
 mod counter_raises;
 pub(super) mod errors;
+pub(super) mod failover;
 mod fallback_clients;
 pub(super) mod features;
 pub(super) mod handshake;

@@ -457,6 +457,7 @@ impl Node {
 
     fn install(&self, kind: ConnKind, link: Link) {
         let connection = Arc::clone(&link.connection);
+        let server = link.server.clone();
         let mut links = self.links.locked();
         links.open[kind as usize] = Some(link);
         if kind == ConnKind::Driver {
@@ -464,6 +465,10 @@ impl Node {
             self.has_connected.store(true, Ordering::Relaxed);
         }
         drop(links);
+
+        if let (ConnKind::Driver, Address::Sentinel(sentinels)) = (kind, &self.target.address) {
+            sentinels.failovers.on_connected(server);
+        }
 
         // The engine may have been closed during the handshake.
         if self.is_closed() {

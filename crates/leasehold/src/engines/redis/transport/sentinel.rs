@@ -1,18 +1,19 @@
 //! Redis Sentinel: finds the current primary, and follows failovers.
 
 use super::config::{Address, Hosts, RedisOptions, Secret, Target, decode};
-use super::connection::{Connection, DeadlineWatch};
+use super::connection::{Connection, DeadlineWatch, OnPush};
+use super::failover::{CHANNELS, FailoverTracker};
 use super::handshake::open_sentinel;
 use super::node::{IO_TIMEOUT, Node};
 use super::script::single_reply;
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
-use crate::runtime::Unpoisoned;
+use crate::runtime::{Runtime, Unpoisoned};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::Instant;
 use leasehold_wire::Reply;
-use redis::cmd;
+use redis::{Value, cmd};
 use std::fmt;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -21,18 +22,23 @@ use tokio::sync::Notify;
 /// The sentinels are also polled, since an announcement may be lost.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The sentinel that leads a failover names the new primary long before it announces the switch.
+const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The sentinels of one primary.
 pub(crate) struct Sentinels {
     /// The primary's name in the sentinels' configuration.
     name: String,
     sentinels: Vec<Sentinel>,
-    /// Notified when a sentinel announces a failover (`+switch-master`).
+    /// Notified when a sentinel announces a step of a failover.
     announced: Arc<Notify>,
+    pub(super) failovers: Arc<FailoverTracker>,
 }
 
 struct Sentinel {
     target: Target,
     connection: Mutex<Option<Arc<Connection>>>,
+    denied_channels: Mutex<Vec<&'static str>>,
 }
 
 /// A sentinel's reply: the primary's host and port, if it knows the name.
@@ -94,6 +100,7 @@ impl Sentinels {
             sentinels.push(Sentinel {
                 target,
                 connection: Mutex::default(),
+                denied_channels: Mutex::default(),
             });
         }
 
@@ -103,6 +110,7 @@ impl Sentinels {
             name: decode(name)?,
             sentinels,
             announced: Arc::default(),
+            failovers: Arc::default(),
         }));
         Ok(Target { address, ..server })
     }
@@ -143,6 +151,16 @@ impl Sentinels {
         let addr_of = |index: usize| format!("{:?}", self.sentinels[index].target.address);
         replies
             .map(|(index, reply)| (addr_of(index), reply))
+            .collect()
+    }
+
+    /// Returns each sentinel that has denied a subscription, with those channels.
+    #[cfg(feature = "diagnose")]
+    pub(crate) fn denied_channels(&self) -> Vec<(&Target, Vec<&'static str>)> {
+        self.sentinels
+            .iter()
+            .map(|sentinel| (&sentinel.target, sentinel.denied_channels.locked().clone()))
+            .filter(|(_, channels)| !channels.is_empty())
             .collect()
     }
 
@@ -253,11 +271,11 @@ impl Sentinel {
         let connection = match existing {
             Some(connection) => connection,
             None => {
-                let announced = Arc::clone(&sentinels.announced);
-                let on_push = Arc::new(move |_| announced.notify_one());
-                let opened = open_sentinel(&self.target, watch, on_push, deadline).await;
+                let on_push = self.event_handler(sentinels, watch.runtime.clone());
+                let opened = open_sentinel(&self.target, watch, &CHANNELS, on_push, deadline).await;
                 let opened = opened.map_err(|error| self.with_password_hint(error));
-                let opened = self.target.credentials.on_login(opened)?;
+                let (opened, denied_channels) = self.target.credentials.on_login(opened)?;
+                *self.denied_channels.locked() = denied_channels;
                 *self.connection.locked() = Some(Arc::clone(&opened));
                 opened
             }
@@ -280,6 +298,22 @@ impl Sentinel {
         };
         Ok(text(host).zip(text(port).and_then(|port| port.parse().ok())))
     }
+
+    fn event_handler(&self, sentinels: &Sentinels, runtime: Runtime) -> OnPush {
+        let name = sentinels.name.clone();
+        let address = self.target.address.clone();
+        let announced = Arc::clone(&sentinels.announced);
+        let failovers = Arc::clone(&sentinels.failovers);
+
+        Arc::new(move |push| {
+            if let [Value::BulkString(channel), Value::BulkString(message)] = &push.data[..] {
+                let channel = String::from_utf8_lossy(channel);
+                let message = String::from_utf8_lossy(message);
+                failovers.on_event(&name, &address, &channel, &message, runtime.now());
+            }
+            announced.notify_one();
+        })
+    }
 }
 
 impl fmt::Debug for Sentinels {
@@ -298,15 +332,31 @@ fn has_port(host: &str) -> bool {
 /// running, and would renew leases that the new primary does not know.
 pub(crate) async fn follow(node: Weak<Node>, sentinels: Arc<Sentinels>, watch: Arc<DeadlineWatch>) {
     let runtime = watch.runtime.clone();
+    let mut last_failover_at = None;
+
     loop {
+        let interval = match sentinels.failovers.current(runtime.now()) {
+            Some(_) => FAILOVER_POLL_INTERVAL,
+            None => POLL_INTERVAL,
+        };
+        let announced = sentinels.announced.notified();
         runtime
-            .timeout_at(
-                runtime.now() + POLL_INTERVAL,
-                sentinels.announced.notified(),
-            )
+            .timeout_at(runtime.now() + interval, announced)
             .await;
         if node.upgrade().is_none_or(|node| node.is_closed()) {
             return;
+        }
+
+        if let Some(failover) = sentinels.failovers.current(runtime.now())
+            && last_failover_at != Some(failover.began_at)
+            && let Some(node) = node.upgrade()
+        {
+            last_failover_at = Some(failover.began_at);
+            let failovers = Arc::clone(&sentinels.failovers);
+            let primary = node.target.clone();
+            let watch = Arc::clone(&watch);
+            runtime
+                .spawn(async move { failovers.detect_promotion(failover, primary, &watch).await });
         }
 
         let located = sentinels.find_primary(&watch).await;

@@ -1,8 +1,10 @@
 //! The servers of a client: one, or the nodes of a Cluster.
 
 use super::cluster::{Cluster, Redirect};
+use super::config::Address;
 use super::connection::Connection;
 use super::errors::{CommandError, REPLICA_ERROR};
+use super::failover::FailoverTracker;
 use super::node::Node;
 use crate::error::Error;
 use std::sync::Arc;
@@ -33,6 +35,16 @@ impl Servers {
     /// Returns the driver's connection to the server with the shared keys, such as the registries.
     pub(crate) fn main_conn(&self) -> Result<Arc<Connection>, Error> {
         self.node_for(None)?.driver_conn()
+    }
+
+    /// Returns `None` unless sentinels announce the server's failovers.
+    pub(crate) fn failovers(&self) -> Option<&FailoverTracker> {
+        if let Servers::One(node) = self
+            && let Address::Sentinel(sentinels) = &node.target.address
+        {
+            return Some(&sentinels.failovers);
+        }
+        None
     }
 
     pub(crate) fn is_owner(&self, node: &Arc<Node>, slot: Option<u16>) -> bool {
