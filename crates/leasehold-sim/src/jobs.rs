@@ -246,6 +246,10 @@ struct JobTask {
 impl JobTask {
     async fn run(self, clients: Rc<[OnceCell<Client>]>) {
         sleep_until(self.job.start).await;
+        if now() > self.job.latest_start {
+            return history::with(|history| history.unfinished -= 1);
+        }
+
         if self.scenario.hosts[self.job.host].is_one_shot {
             let client = connect(&self.scenario, self.job.host).await;
             self.run_with_client(&client).await;

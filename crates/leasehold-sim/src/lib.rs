@@ -19,6 +19,7 @@ mod history;
 mod jobs;
 mod network;
 mod old_version;
+mod overload;
 mod random;
 mod redis;
 mod scenario;
@@ -37,6 +38,7 @@ pub use fault::{AimedFault, Effect, Fault, FaultKind, RequestKind};
 pub use generate::{Size, generate};
 pub use guarantee::{Guarantee, Violation};
 pub use history::{AcquireOutcome, Attempt, History, HostEvent};
+pub use overload::{Overload, OverloadFigures};
 pub use redis::RedisModel;
 pub use scenario::{
     Host, Intervention, Job, JobEnd, LatencyChange, LockKind, LockOptions, OperatorAction, Phase,

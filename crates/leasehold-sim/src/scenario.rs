@@ -21,6 +21,8 @@ pub struct Scenario {
     pub latency_change: Option<LatencyChange>,
     /// The extra time that a database takes to commit. Batches skip rows that are being committed.
     pub commit_latency: Duration,
+    /// True if the commits of one row take turns, and clients see only what is committed.
+    pub isolates_commits: bool,
     /// How long a server is busy with each request for locks. It serves one at a time.
     pub service_time: Duration,
     /// True if a database needs that time for each statement of a batch.
@@ -115,6 +117,8 @@ pub struct Job {
     pub start: Duration,
     /// True if the job also waits for the end of the one before it, as the rounds of a loop do.
     pub follows_previous: bool,
+    /// The job is skipped if it cannot start by then, which ends a loop.
+    pub latest_start: Duration,
     /// The index of the lock.
     pub lock: usize,
     /// The kind of lock.
@@ -249,6 +253,7 @@ impl Scenario {
             round_trip,
             latency_change: None,
             commit_latency: Duration::ZERO,
+            isolates_commits: false,
             service_time: Duration::ZERO,
             serves_statements_singly: false,
             is_polled: false,
@@ -410,6 +415,7 @@ impl Job {
             phase: Phase::Faults,
             start,
             follows_previous: false,
+            latest_start: Duration::MAX,
             lock: 0,
             kind,
             timeout: None,

@@ -7,8 +7,10 @@
 //! The times in a record are relative to the row's `time_base`, in Unix microseconds, and its
 //! tokens to `token_base`. One counter, `version`, numbers the writes of a whole database.
 
+use super::commits::PendingCommits;
 use super::{DATABASE_URL, Store, Subscriber, Writes, lease_in_record, ok, subscription};
-use crate::executor::{START_TIME, now};
+use crate::executor::{self, START_TIME, now, sleep_until};
+use crate::scenario::Scenario;
 use leasehold::simulation::{NetworkRequest, NetworkResponse, Row, RowOutcome, Statement};
 use leasehold::{ClaimId, Instant, ResourceName};
 use leasehold_core::LeaseSpan;
@@ -27,8 +29,9 @@ pub(super) struct Databases {
     by_url: BTreeMap<String, Database>,
     commit_latency: Duration,
     is_polled: bool,
-    /// True if the last request wrote a row.
-    has_committed: bool,
+    isolates_commits: bool,
+    /// How long the last request waits for row locks and its commit.
+    response_delay: Duration,
 }
 
 #[derive(Default)]
@@ -38,18 +41,24 @@ struct Database {
     rows: BTreeMap<String, Row>,
     /// When the last write of each row started. The row is locked until that write commits.
     written_at: BTreeMap<String, Duration>,
+    /// How long each of the `pending` commits takes. Zero unless commits are isolated.
+    isolated_latency: Duration,
+    pending: PendingCommits,
+    /// Until when the current request waits for row locks.
+    blocked_until: Duration,
     version: u64,
     listeners: BTreeMap<u64, Subscriber>,
     writes: Writes,
 }
 
 impl Databases {
-    pub(super) fn new(commit_latency: Duration, is_polled: bool) -> Databases {
+    pub(super) fn new(scenario: &Scenario) -> Databases {
         Databases {
             by_url: BTreeMap::new(),
-            commit_latency,
-            is_polled,
-            has_committed: false,
+            commit_latency: scenario.commit_latency,
+            is_polled: scenario.is_polled,
+            isolates_commits: scenario.isolates_commits,
+            response_delay: Duration::ZERO,
         }
     }
 }
@@ -66,7 +75,12 @@ impl Store for Databases {
         let database = self.by_url.entry(request.target.clone()).or_default();
         database.edits_only_holders = self.is_polled;
         let version = database.version;
-        self.has_committed = false;
+        if self.isolates_commits {
+            database.isolated_latency = self.commit_latency;
+        }
+        database.blocked_until = now();
+        self.response_delay = Duration::ZERO;
+
         let statement = serde_json::from_slice(&request.body).expect("the client sends statements");
         let mut rows = match statement {
             Statement::Connect => Vec::new(),
@@ -94,17 +108,16 @@ impl Store for Databases {
             single => vec![database.execute(single)],
         };
         // Each write advances the version. The response to a write waits for its commit.
-        self.has_committed = database.version != version;
+        self.response_delay = database.blocked_until - now();
+        if database.version != version {
+            self.response_delay += self.commit_latency;
+        }
         rows.iter_mut().for_each(|row| row.now = now_us());
         ok(serde_json::to_vec(&rows).expect("rows serialize to JSON"))
     }
 
     fn response_delay(&self) -> Duration {
-        if self.has_committed {
-            self.commit_latency
-        } else {
-            Duration::ZERO
-        }
+        self.response_delay
     }
 
     fn delete_record(&mut self, name: &str) {
@@ -171,6 +184,45 @@ impl Database {
     }
 
     fn execute(&mut self, statement: Statement) -> Row {
+        if self.isolated_latency.is_zero() {
+            return self.execute_on_latest_row(statement);
+        }
+
+        let (Statement::Create { name, .. }
+        | Statement::Swap { name, .. }
+        | Statement::Edit { name, .. }
+        | Statement::Load { name }) = &statement
+        else {
+            panic!("{statement:?} is not a single-record statement");
+        };
+        let name = name.clone();
+        let old_row = self.rows.get(&name).cloned().unwrap_or_default();
+        let snapshot = self
+            .pending
+            .snapshot(&name)
+            .unwrap_or_else(|| old_row.clone());
+
+        let locks_row = match &statement {
+            Statement::Load { .. } => false,
+            Statement::Swap { row, .. } => row.version == snapshot.version,
+            _ => true,
+        };
+        if locks_row {
+            self.blocked_until = self.blocked_until.max(self.pending.unlocked_at(&name));
+        }
+
+        let row = self.execute_on_latest_row(statement);
+        if row.outcome == RowOutcome::Unchanged {
+            return Row {
+                outcome: RowOutcome::Unchanged,
+                ..snapshot
+            };
+        }
+        self.pending.push(&name, old_row, self.isolated_latency);
+        row
+    }
+
+    fn execute_on_latest_row(&mut self, statement: Statement) -> Row {
         let (name, outcome) = match statement {
             Statement::Create {
                 name,
@@ -248,9 +300,7 @@ impl Database {
         }
         self.replace(new);
         for (client, message, token) in messages {
-            if let Some(listener) = self.listeners.get(&client) {
-                let _ = listener.send(format!("{message}{}", self.version + token).into());
-            }
+            self.notify(client, format!("{message}{}", self.version + token));
         }
         RowOutcome::Replaced
     }
@@ -278,14 +328,27 @@ impl Database {
         }
 
         for grant in edited.grants {
-            if let Some(listener) = self.listeners.get(&grant.claim.client())
-                && let LeaseSpan::FromClaim(number) = grant.bound
-            {
-                let _ =
-                    listener.send(format!("g {} {} {}", grant.claim, number.0, grant.token).into());
+            if let LeaseSpan::FromClaim(number) = grant.bound {
+                let message = format!("g {} {} {}", grant.claim, number.0, grant.token);
+                self.notify(grant.claim.client(), message);
             }
         }
         Some(RowOutcome::Appended)
+    }
+
+    fn notify(&self, client: u64, message: String) {
+        let Some(listener) = self.listeners.get(&client).cloned() else {
+            return;
+        };
+        if self.isolated_latency.is_zero() {
+            return drop(listener.send(message.into()));
+        }
+
+        let committed_at = self.blocked_until + self.isolated_latency;
+        executor::spawn(None, async move {
+            sleep_until(committed_at).await;
+            drop(listener.send(message.into()));
+        });
     }
 
     fn replace(&mut self, row: Row) {

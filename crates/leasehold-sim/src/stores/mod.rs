@@ -1,6 +1,7 @@
 //! The simulated servers, which execute each request instantly at the current virtual time.
 
 mod bucket;
+mod commits;
 mod database;
 mod etcd;
 mod kubernetes;
@@ -80,10 +81,7 @@ pub(crate) fn new(scenario: &Scenario) -> Box<dyn Store> {
         StoreKind::Kubernetes => Box::new(kubernetes::ApiServer::new(31)),
         StoreKind::OldKubernetes => Box::new(kubernetes::ApiServer::new(24)),
         // Redis is simulated in its own module, but may fall back to a database.
-        _ => Box::new(database::Databases::new(
-            scenario.commit_latency,
-            scenario.is_polled,
-        )),
+        _ => Box::new(database::Databases::new(scenario)),
     }
 }
 
