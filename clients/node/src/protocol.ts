@@ -252,7 +252,8 @@ const READ_WRITE_CAPACITY = 65536;
 
 /** Emits the warnings that come with a response. */
 export function warnOf(response: Message): void {
-  response.warnings?.forEach(response.token ? warnOnce : warn);
+  const report = response.token ? warnOnce : warn;
+  for (const warning of response.warnings ?? []) report(warning);
 
   response.capacities?.forEach(({ name, in_use, wanted }) => {
     const isReadWrite = in_use === READ_WRITE_CAPACITY || wanted === READ_WRITE_CAPACITY;
@@ -268,9 +269,9 @@ export function warnOf(response: Message): void {
 const warned = new Set<string>();
 
 /** For warnings that recur, as those about the store do with each new agent. */
-export function warnOnce(text: string): void {
-  if (!warned.has(text)) warn(text);
-  warned.add(text);
+export function warnOnce(text: string, key = text): void {
+  if (!warned.has(key)) warn(text);
+  warned.add(key);
 }
 
 export function warn(text: string): void {

@@ -5,7 +5,6 @@
 // those that roll back after an error, as postgres.js does, and test doubles.
 
 import { InvalidRequestError } from "./errors.js";
-import { warnOnce } from "./protocol.js";
 
 const LAZY_RESULT =
   "the function that was passed to fence() resolved with a query instead of its result: execute " +
@@ -16,6 +15,9 @@ const NO_RESULT =
   "statement may not have run or may have failed: return the promise of your library, and do not " +
   "catch its errors. A test double can resolve with []";
 
+/** @internal Warns about the function that was passed to `fence`. */
+export type Warn = (message: string) => void;
+
 interface Evidence {
   /** Whether the event loop has turned since the fence began, as it does for I/O. */
   hasWaited: boolean;
@@ -24,12 +26,16 @@ interface Evidence {
 }
 
 /** @internal Throws if a write has certainly not run, and warns if it may not have. */
-export function checkResult(result: unknown, { hasWaited, abortsOnError }: Evidence): void {
+export function checkResult(
+  result: unknown,
+  { hasWaited, abortsOnError }: Evidence,
+  warn: Warn,
+): void {
   if (isResponse(result)) return;
   if (isQuery(result) && !hasWaited) throw new InvalidRequestError(LAZY_RESULT);
 
   const mayBeResponse = hasWaited && result !== undefined && !isQuery(result);
-  if (!(mayBeResponse && abortsOnError)) warnOnce(NO_RESULT);
+  if (!(mayBeResponse && abortsOnError)) warn(NO_RESULT);
 }
 
 /** Whether it has the shape of a library's result for a write: rows, or their count. */

@@ -4,7 +4,7 @@ import { setImmediate } from "node:timers";
 import { InvalidRequestError } from "./errors.js";
 import { invalid } from "./options.js";
 import { warnOnce } from "./protocol.js";
-import { checkResult } from "./results.js";
+import { checkResult, type Warn } from "./results.js";
 import { nextTurn } from "./timers.js";
 
 /** MariaDB counts as `mysql`. */
@@ -93,8 +93,15 @@ function generalTransaction(database: Database, callback: ExecuteSql): Transacti
     }
   }
 
+  // Each function gets its own warning, so that a harmless one hides no harmful one. Its closures
+  // share their text, and bound functions differ only in their names.
+  function warn(message: string): void {
+    const source = `${callback.name} ${callback.toString()}`;
+    warnOnce(message, `${message} ${source}`);
+  }
+
   async function probe(): Promise<void> {
-    if (!(await isInTransaction(execute))) {
+    if (!(await isInTransaction(execute, warn))) {
       throw new InvalidRequestError(NO_TRANSACTION_OR_ROLLED_BACK);
     }
   }
@@ -104,7 +111,7 @@ function generalTransaction(database: Database, callback: ExecuteSql): Transacti
 
     // An error of the probe has already shown that the function executes its statements.
     if (hasReportedError) return;
-    checkResult(result, { hasWaited, abortsOnError: database === "postgres" });
+    checkResult(result, { hasWaited, abortsOnError: database === "postgres" }, warn);
   }
 
   return { database, probe, write };
@@ -161,7 +168,7 @@ function requiringPromise(execute: (sql: string) => unknown): ExecuteSql {
 // These probes change no row, and take no snapshot on MySQL. If one of their statements fails, the
 // caller's function may roll back, so they then find out whether the transaction outlasts an error.
 
-async function isInPostgresTransaction(execute: ExecuteSql): Promise<boolean> {
+async function isInPostgresTransaction(execute: ExecuteSql, warn: Warn): Promise<boolean> {
   try {
     // Unlike `LOCK TABLE`, a savepoint needs no privilege.
     await execute("SAVEPOINT leasehold_probe");
@@ -170,16 +177,16 @@ async function isInPostgresTransaction(execute: ExecuteSql): Promise<boolean> {
   } catch (error) {
     if (mentions(error, /25P01/)) return false;
     // The savepoint is gone, so the function wraps each statement in a savepoint or a transaction.
-    if (mentions(error, /3B001/)) return await confirmPostgresTransaction(execute);
+    if (mentions(error, /3B001/)) return await confirmPostgresTransaction(execute, warn);
     throw error;
   }
 }
 
-async function confirmPostgresTransaction(execute: ExecuteSql): Promise<boolean> {
+async function confirmPostgresTransaction(execute: ExecuteSql, warn: Warn): Promise<boolean> {
   if (await keepsCursor(execute, { acrossError: true })) return true;
   if (!(await keepsCursor(execute, { acrossError: false }))) return false;
 
-  warnOnce(ROLLED_BACK);
+  warn(ROLLED_BACK);
   return true;
 }
 
@@ -199,7 +206,7 @@ async function keepsCursor(
   }
 }
 
-async function isInMysqlTransaction(execute: ExecuteSql): Promise<boolean> {
+async function isInMysqlTransaction(execute: ExecuteSql, warn: Warn): Promise<boolean> {
   try {
     // A savepoint outlasts its statement only in a transaction.
     await execute("SAVEPOINT leasehold_probe");
@@ -211,18 +218,18 @@ async function isInMysqlTransaction(execute: ExecuteSql): Promise<boolean> {
     // A failure does not prove that no transaction is open. The driver may prepare its statements,
     // which MySQL cannot do for these two, or a concurrent fence in this transaction may have
     // released the savepoint.
-    return await confirmMysqlTransaction(execute);
+    return await confirmMysqlTransaction(execute, warn);
   }
 }
 
-async function confirmMysqlTransaction(execute: ExecuteSql): Promise<boolean> {
+async function confirmMysqlTransaction(execute: ExecuteSql, warn: Warn): Promise<boolean> {
   if (!(await joinMysqlTransaction(execute))) return false;
 
   // That test ended with an error. After a rollback, only autocommit off begins a new transaction.
   if (await isMysqlTransactionOpen(execute)) return true;
   if (!(await joinMysqlTransaction(execute))) return false;
 
-  warnOnce(ROLLED_BACK);
+  warn(ROLLED_BACK);
   return true;
 }
 

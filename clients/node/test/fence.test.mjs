@@ -116,6 +116,22 @@ test("the general form warns of a function that resolves with nothing", async ()
   assert.match((await warned)[0].message, /resolved with nothing/);
 });
 
+test("each doubtful function gets one warning of its own", async () => {
+  const warnings = [];
+  const collect = (warning) => warnings.push(warning.message);
+  process.on("warning", collect);
+
+  await locks.using("doubtful", async (lock) => {
+    for (let round = 0; round < 3; round++) {
+      await lock.fence("mysql", () => yieldTurn(null));
+      await lock.fence("mysql", () => yieldTurn(0));
+    }
+  });
+
+  process.off("warning", collect);
+  assert.equal(warnings.filter((text) => text.includes("resolved with nothing")).length, 2);
+});
+
 test("a function may return the query that it has executed", async () => {
   await locks.using("executed", async (lock) => {
     for (const query of QUERIES) {
