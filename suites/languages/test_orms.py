@@ -505,6 +505,35 @@ def test_python_warns_of_hidden_errors_on_mariadb(
     assert "do not catch its errors" in caplog.text
 
 
+def test_python_warns_of_a_repeated_fence_only_if_stale(
+    url_of: UrlOf, held: Held, caplog: pytest.LogCaptureFixture
+) -> None:
+    bank = Bank(url_of("mariadb"))
+    bank.reset()
+
+    def catching(sql: str) -> object:
+        with suppress(Exception):
+            return cursor.execute(sql)
+        return 0
+
+    with closing(bank.connect()) as connection:
+        cursor = connection.cursor()
+        cursor.execute("BEGIN")
+        held.fence("mysql", catching)
+        held.fence("mysql", catching)
+
+        cursor.execute("SELECT token FROM leasehold_fence")
+        assert cursor.fetchone() == (held.token,)
+        assert FUNCTION_WARNING not in caplog.text
+
+        cursor.execute("UPDATE leasehold_fence SET token = token + 1, claim = 'newer'")
+        held.fence("mysql", catching)
+
+        cursor.execute("SELECT token FROM leasehold_fence")
+        assert cursor.fetchone() == (held.token + 1,)
+        assert "do not catch its errors" in caplog.text
+
+
 def test_python_reports_a_rollback_on_mariadb(
     url_of: UrlOf, held: Held, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -38,7 +38,7 @@ def count_rows(database: sqlite3.Connection, table: str) -> int:
 
 @pytest.mark.parametrize("kind", ["postgres", "mysql"])
 @pytest.mark.parametrize("result", [None, 0, -1, True, "INSERT INTO"])
-def test_a_function_without_a_row_count_gets_one_warning(
+def test_each_function_without_a_row_count_gets_one_warning(
     held: Held, kind: Database, result: object, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def without_await(sql: str) -> object:
@@ -49,8 +49,10 @@ def test_a_function_without_a_row_count_gets_one_warning(
         await held.fence(kind, lambda _sql: result)
 
     asyncio.run(main())
+    asyncio.run(main())
 
-    assert caplog.text.count("may have executed nothing") == 1
+    assert caplog.text.count("may have executed nothing") == 2
+    assert caplog.text.count(f"function: {__file__}:") == 2
 
 
 def test_a_function_that_executes_nothing_fails_on_sqlite(held: Held) -> None:

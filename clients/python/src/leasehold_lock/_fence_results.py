@@ -14,8 +14,8 @@ from collections.abc import Mapping
 from ._drivers import Execute, Transaction, is_lazy_query, is_mock, row_count
 from ._errors import InvalidRequest
 from ._fence import Fence
-from ._fence_steps import Steps, fence_steps, succeeds
-from ._protocol import warn_once
+from ._fence_steps import Steps, fence_steps, rewrite_on_mysql, succeeds
+from ._fence_warnings import warn_of_function
 
 _LAZY_RESULT = (
     "the function that was passed to fence() returned a query or a generator instead of a result: "
@@ -37,21 +37,31 @@ def checked_fence_steps(
     if is_mock(execute):
         return
 
-    # The `execute` of some cursors returns nothing, and leaves the count in the cursor.
-    cursor = getattr(execute, "__self__", None)
-    # MySQL does not count a row that an earlier fence of this hold has given the same values.
-    min_count = 0 if is_repeat and transaction.database == "mysql" else 1
+    # The results may share one cursor, so count before any further statement.
+    counts = [_count_rows(result, execute) for result in results]
 
-    for result in results:
-        if is_mock(result) or row_count(cursor if result is None else result) >= min_count:
+    for name, result, count in zip(fences, results, counts, strict=False):
+        if is_mock(result) or count > 0:
             continue
+
+        # MySQL does not count a row that an earlier fence of this hold has given the same values.
+        # But a function that hides a stale holder's error may return 0 too.
+        if count == 0 and is_repeat and transaction.database == "mysql":
+            rewritten = yield from rewrite_on_mysql(name, fences[name])
+            if _count_rows(rewritten, execute) > 0:
+                continue
 
         if is_lazy_query(result) or _is_own_generator(result, execute):
             yield from _require_error_report()
             # The function may have reacted to that error with a rollback, which undoes the fence.
             yield from fence_steps(transaction, fences)
             return
-        warn_once(_NO_ROW_COUNT)
+        warn_of_function(execute, _NO_ROW_COUNT)
+
+
+def _count_rows(result: object, execute: Execute) -> int:
+    # The `execute` of some cursors returns nothing, and leaves the count in the cursor.
+    return row_count(getattr(execute, "__self__", None) if result is None else result)
 
 
 def _require_error_report() -> Steps[None]:

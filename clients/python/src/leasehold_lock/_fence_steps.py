@@ -14,10 +14,10 @@ import sys
 from collections.abc import Generator, Mapping
 from typing import TypeVar
 
-from ._drivers import Database, Transaction
+from ._drivers import Database, Execute, Transaction
 from ._errors import InvalidRequest, LockError, Lost
 from ._fence import MYSQL_WRITE, WRITE, Fence
-from ._protocol import warn_once
+from ._fence_warnings import warn_of_function
 
 T = TypeVar("T")
 
@@ -59,7 +59,7 @@ def fence_steps(transaction: Transaction, fences: Mapping[str, Fence]) -> Steps[
 
     try:
         if not transaction.is_certain:
-            has_reported_error = yield from _require_transaction(transaction.database, handled)
+            has_reported_error = yield from _require_transaction(transaction, handled)
 
         for name, fence in fences.items():
             result = yield from _write(transaction.database, name, fence, handled)
@@ -75,18 +75,18 @@ def fence_steps(transaction: Transaction, fences: Mapping[str, Fence]) -> Steps[
     return [] if has_reported_error else results
 
 
-def _require_transaction(database: Database, handled: Handled) -> Steps[bool]:
+def _require_transaction(transaction: Transaction, handled: Handled) -> Steps[bool]:
     """Ask the server, with statements that change no row. Return whether one of them failed."""
-    match database:
+    match transaction.database:
         case "postgres":
-            return _require_postgres_transaction(handled)
+            return _require_postgres_transaction(transaction.execute, handled)
         case "mysql":
-            return _require_mysql_transaction(handled)
+            return _require_mysql_transaction(transaction.execute, handled)
         case "sqlite":
-            return _require_sqlite_transaction(handled)
+            return _require_sqlite_transaction(transaction.execute, handled)
 
 
-def _require_postgres_transaction(handled: Handled) -> Steps[bool]:
+def _require_postgres_transaction(execute: Execute, handled: Handled) -> Steps[bool]:
     try:
         # Unlike `LOCK TABLE`, a savepoint needs no privilege.
         yield "SAVEPOINT leasehold_probe"
@@ -101,17 +101,17 @@ def _require_postgres_transaction(handled: Handled) -> Steps[bool]:
         return False
 
     # The savepoint is gone, so the function wraps each statement in a savepoint or a transaction.
-    yield from _confirm_postgres_transaction(handled)
+    yield from _confirm_postgres_transaction(execute, handled)
     return True
 
 
-def _confirm_postgres_transaction(handled: Handled) -> Steps[None]:
+def _confirm_postgres_transaction(execute: Execute, handled: Handled) -> Steps[None]:
     if (yield from _keeps_cursor(handled, across_error=True)):
         return
 
     if not (yield from _keeps_cursor(handled, across_error=False)):
         raise InvalidRequest(_NO_TRANSACTION_OR_WRONG_FUNCTION)
-    warn_once(_ROLLED_BACK)
+    warn_of_function(execute, _ROLLED_BACK)
 
 
 def _keeps_cursor(handled: Handled, *, across_error: bool) -> Steps[bool]:
@@ -128,7 +128,7 @@ def _keeps_cursor(handled: Handled, *, across_error: bool) -> Steps[bool]:
     return True
 
 
-def _require_mysql_transaction(handled: Handled) -> Steps[bool]:
+def _require_mysql_transaction(execute: Execute, handled: Handled) -> Steps[bool]:
     # A savepoint outlasts its statement only in a transaction.
     if (yield from _keeps_savepoint()):
         return False
@@ -140,7 +140,7 @@ def _require_mysql_transaction(handled: Handled) -> Steps[bool]:
     # That test ended with an error. After a rollback, only autocommit off begins a new transaction.
     if not (yield from _is_in_mysql_transaction(handled)):
         yield from _confirm_mysql_transaction(handled)
-        warn_once(_ROLLED_BACK)
+        warn_of_function(execute, _ROLLED_BACK)
     return True
 
 
@@ -164,7 +164,7 @@ def _is_in_mysql_transaction(handled: Handled) -> Steps[bool]:
     return False
 
 
-def _require_sqlite_transaction(handled: Handled) -> Steps[bool]:
+def _require_sqlite_transaction(execute: Execute, handled: Handled) -> Steps[bool]:
     outlasts_error = yield from _keeps_sqlite_savepoint_across_error(handled)
 
     # SQLite also allows a savepoint outside a transaction, so that takes a test of its own.
@@ -173,7 +173,7 @@ def _require_sqlite_transaction(handled: Handled) -> Steps[bool]:
         return True
 
     if (yield from _keeps_savepoint()):
-        warn_once(_ROLLED_BACK)
+        warn_of_function(execute, _ROLLED_BACK)
         return True
 
     # A savepoint is lost even without an error. Either the function wraps each statement in its
@@ -222,6 +222,18 @@ def succeeds(statement: str) -> Steps[bool]:
     except Exception:
         return False
     return True
+
+
+def rewrite_on_mysql(name: str, fence: Fence) -> Steps[object]:
+    """Write a fence again, so that MySQL counts its row unless a newer holder has written."""
+    # Even if the second statement never runs, the row rejects every older holder: the only one
+    # that can have the lowered token has another claim.
+    yield (
+        f"UPDATE leasehold_fence SET token = token - 1 WHERE resource = {_literal('mysql', name)} "
+        f"AND token = {fence.token:d} AND claim = _ascii {_literal('mysql', fence.claim)} "
+        "AND token > 1"
+    )
+    return (yield from _write("mysql", name, fence, sys.exc_info()[1]))
 
 
 def _write(database: Database, name: str, fence: Fence, handled: Handled) -> Steps[object]:
