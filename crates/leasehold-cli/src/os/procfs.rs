@@ -9,6 +9,8 @@ pub struct ProcessEntry {
     pub pid: i32,
     /// 0 if the parent is outside of this PID namespace.
     pub parent: i32,
+    /// The ID of its session.
+    pub session: i32,
     /// The name that `ps` shows.
     pub name: String,
     /// In clock ticks since the boot.
@@ -28,6 +30,7 @@ impl ProcessEntry {
         Some(ProcessEntry {
             pid,
             parent: fields.get(1)?.parse().ok()?,
+            session: fields.get(3)?.parse().ok()?,
             name: head.split_once('(')?.1.to_owned(),
             started_at: fields.get(19)?.parse().ok()?,
             is_zombie: fields[0] == "Z",
@@ -36,8 +39,7 @@ impl ProcessEntry {
 
     /// Reads all processes.
     pub fn all() -> impl Iterator<Item = ProcessEntry> {
-        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-        entries.filter_map(|entry| ProcessEntry::read(entry.file_name().to_str()?.parse().ok()?))
+        pids().filter_map(ProcessEntry::read)
     }
 
     /// Reads it again. `None` if it has exited, even if another process now has its ID.
@@ -55,6 +57,12 @@ impl ProcessEntry {
             .unwrap_or_default()
             .to_owned()
     }
+}
+
+/// Lists the IDs of all processes.
+pub fn pids() -> impl Iterator<Item = i32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 /// An agent sets its process name before it takes a lock, whatever its file is called.

@@ -296,6 +296,64 @@ fn dead_programs_lock_does_not_wait_for_an_older_process() {
 }
 
 #[test]
+fn dead_programs_lock_does_not_wait_for_a_sibling() {
+    let dir = TestDir::new();
+    let script = format!("sh holder & holder=$!; {STUBBORN_PROCESS} wait $holder; exit 3");
+    let await_sibling = "until test -e leftover; do sleep 0.05; done;";
+
+    let mut init = start_dying_holder(&dir, &script, await_sibling);
+
+    wait_for("the release", || is_free(&dir).then_some(()));
+    assert!(!init.has_exited());
+    send_signal(read_pid(&dir, "leftover"), "KILL");
+    assert_eq!(init.wait().code(), Some(3));
+}
+
+#[test]
+fn sibling_may_start_while_the_lock_is_held() {
+    let dir = TestDir::new();
+    let holder = format!("{HOLD_THROUGH_AGENT} : >held; exec sleep 300");
+    fs::write(dir.path("holder"), holder).unwrap();
+    let script = format!(
+        "sh holder & until test -e held; do sleep 0.05; done
+        {STUBBORN_PROCESS} sleep 4; : >up; exit 3"
+    );
+
+    let mut init = dir.start_command("init", entrypoint_with(&dir, &LONG_GRACE, &script));
+    wait_for_file(&dir.path("up"));
+
+    wait_for("the release", || is_free(&dir).then_some(()));
+    send_signal(read_pid(&dir, "leftover"), "KILL");
+    assert_eq!(init.wait().code(), Some(3));
+}
+
+#[test]
+fn dead_programs_lock_is_kept_until_its_daemon_exits() {
+    // The second process is first seen below a daemon, which exits at SIGTERM.
+    let setups = [
+        format!("({STUBBORN_PROCESS});"),
+        format!(
+            "( ({STUBBORN_PROCESS} trap - TERM; : >forked; wait) & )
+            until test -e forked; do sleep 0.05; done;"
+        ),
+    ];
+    let containers = setups.map(|setup| {
+        let dir = TestDir::new();
+        (start_dying_holder(&dir, "sh holder; exit", &setup), dir)
+    });
+
+    std::thread::sleep(Duration::from_secs(3));
+
+    for (mut init, dir) in containers {
+        let was_free = is_free(&dir);
+        send_signal(read_pid(&dir, "leftover"), "KILL");
+
+        assert_eq!(init.wait().code(), Some(137));
+        assert!(!was_free && is_free(&dir));
+    }
+}
+
+#[test]
 fn dead_workers_lock_is_freed_while_the_command_runs() {
     let dir = TestDir::new();
 

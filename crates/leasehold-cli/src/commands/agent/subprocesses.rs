@@ -4,10 +4,14 @@
 //! agent knows that a holder has died, and it learns of that before the entrypoint could stop it.
 //!
 //! A dead client's subprocesses become children of the entrypoint, which hides where they came from.
-//! So each such orphan counts, unless it is older than the client.
+//! So each such orphan counts, unless it is older than the client, or was seen below a parent that
+//! has nothing to do with the client.
 
+use crate::keeper;
 use crate::os::procfs::{self, ProcessEntry};
 use crate::os::{EXITING_ENTRYPOINT_NAME, now};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -17,10 +21,21 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Programs that adopt orphans. `/proc` does not show whether a process does that.
+const SUBREAPER_NAMES: [&str; 5] = ["tini", "docker-init", "podman-init", "catatonit", "systemd"];
+
 /// A client's place below an entrypoint.
 pub struct Subprocesses {
     client: ProcessEntry,
     entrypoint: ProcessEntry,
+    /// The live processes by their IDs.
+    sightings: RefCell<BTreeMap<i32, Sighting>>,
+}
+
+/// The verdict from when a process was first seen. A later parent can only have adopted it.
+struct Sighting {
+    started_at: u64,
+    is_unrelated: bool,
 }
 
 impl Subprocesses {
@@ -33,7 +48,51 @@ impl Subprocesses {
         let entrypoint = std::iter::successors(parent_of(&client), parent_of)
             .chain(ProcessEntry::read(1))
             .find(|process| process.subcommand() == "entrypoint")?;
-        Some(Subprocesses { client, entrypoint })
+
+        let subprocesses = Subprocesses {
+            client,
+            entrypoint,
+            sightings: RefCell::default(),
+        };
+        subprocesses.observe();
+        Some(subprocesses)
+    }
+
+    /// Notes where each new process comes from, while its parent still shows that.
+    pub fn observe(&self) {
+        let pids: BTreeSet<i32> = procfs::pids().collect();
+        self.sightings
+            .borrow_mut()
+            .retain(|pid, _| pids.contains(pid));
+
+        let mut new_processes: Vec<ProcessEntry> = pids
+            .into_iter()
+            .filter(|pid| !self.sightings.borrow().contains_key(pid))
+            .filter_map(ProcessEntry::read)
+            .collect();
+        // A process inherits its parent's verdict, so parents come first.
+        new_processes.sort_by_key(start_order);
+
+        for process in new_processes {
+            let sighting = Sighting {
+                started_at: process.started_at,
+                is_unrelated: self.has_unrelated_parent(&process),
+            };
+            self.sightings.borrow_mut().insert(process.pid, sighting);
+        }
+    }
+
+    fn has_unrelated_parent(&self, process: &ProcessEntry) -> bool {
+        let Some(parent) = ProcessEntry::read(process.parent) else {
+            return false;
+        };
+        if parent.pid == self.client.pid {
+            return false;
+        }
+        if self.is_younger(&parent) {
+            return self.is_unrelated(&parent);
+        }
+        !may_have_adopted(&parent, process)
     }
 
     /// Returns once none is left, or it is clear that the entrypoint will not terminate them.
@@ -50,11 +109,22 @@ impl Subprocesses {
     fn contains(&self, process: &ProcessEntry) -> bool {
         // A connection closes before the kernel gives its process's children a new parent.
         let has_parent = [self.client.pid, self.entrypoint.pid].contains(&process.parent);
-        // Within one tick, the IDs give the order.
-        let is_younger =
-            (process.started_at, process.pid) > (self.client.started_at, self.client.pid);
 
-        has_parent && is_younger && !procfs::is_agent(&process.name, &process.subcommand())
+        has_parent
+            && self.is_younger(process)
+            && !self.is_unrelated(process)
+            && !procfs::is_agent(&process.name, &process.subcommand())
+    }
+
+    fn is_younger(&self, process: &ProcessEntry) -> bool {
+        start_order(process) > start_order(&self.client)
+    }
+
+    fn is_unrelated(&self, process: &ProcessEntry) -> bool {
+        match self.sightings.borrow().get(&process.pid) {
+            Some(sighting) => sighting.is_unrelated && sighting.started_at == process.started_at,
+            None => false,
+        }
     }
 
     fn are_being_terminated(&self) -> bool {
@@ -62,4 +132,20 @@ impl Subprocesses {
         entrypoint.is_some_and(|process| process.name == EXITING_ENTRYPOINT_NAME)
             && self.client.refresh().is_none()
     }
+}
+
+/// Within one tick, the IDs give the order.
+fn start_order(process: &ProcessEntry) -> (u64, i32) {
+    (process.started_at, process.pid)
+}
+
+/// True if `child` may be a helper that the client has daemonized, and that `parent` never started.
+fn may_have_adopted(parent: &ProcessEntry, child: &ProcessEntry) -> bool {
+    let is_subreaper = SUBREAPER_NAMES
+        .iter()
+        .any(|name| parent.name.starts_with(name))
+        || ["entrypoint", keeper::SUBCOMMAND].contains(&parent.subcommand().as_str());
+
+    // Below an unknown subreaper, a daemon still stands out by its own session.
+    is_subreaper || child.session != parent.session
 }

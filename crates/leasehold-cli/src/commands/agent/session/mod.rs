@@ -76,6 +76,8 @@ pub struct Session {
     notice_task: Cell<Option<JoinHandle<()>>>,
     /// The task of the pending `credentials` request. A later request replaces it.
     refresh_task: Cell<Option<AbortHandle>>,
+    /// Set if the client runs under `leasehold entrypoint`.
+    subprocesses: Option<Subprocesses>,
 }
 
 /// What a session needs from its agent.
@@ -107,7 +109,7 @@ impl Session {
                 hello::handshake(clients, &mut input, &outbox, peer.pid).await
             {
                 let (sender, losses) = unbounded_channel();
-                let session = Rc::new(Session::new(version, link, outbox, sender));
+                let session = Rc::new(Session::new(version, link, outbox, sender, subprocesses));
                 let supervisor = Rc::clone(&session).supervise(closing, peer, losses);
                 let mut supervisor = spawn_local(supervisor);
 
@@ -119,7 +121,7 @@ impl Session {
                 }
 
                 session.refresh_task.take().inspect(AbortHandle::abort);
-                session.close(subprocesses).await;
+                session.close().await;
                 clients.check_in(session.link.key());
             }
         };
@@ -132,6 +134,7 @@ impl Session {
         link: Rc<StoreLink>,
         outbox: Outbox,
         losses: UnboundedSender<(u64, LossReason)>,
+        subprocesses: Option<Subprocesses>,
     ) -> Session {
         Session {
             version,
@@ -144,6 +147,7 @@ impl Session {
             wake: Notify::new(),
             notice_task: Cell::new(None),
             refresh_task: Cell::new(None),
+            subprocesses,
         }
     }
 
@@ -576,7 +580,7 @@ impl Session {
     }
 
     /// Cancels the waits and watches of a disconnected client, and abandons its holds.
-    async fn close(&self, subprocesses: Option<Subprocesses>) {
+    async fn close(&self) {
         let mut holds = Vec::new();
         for claim in self.claims.take().into_claims() {
             match claim {
@@ -586,7 +590,7 @@ impl Session {
         }
 
         if !holds.is_empty() {
-            if let Some(subprocesses) = subprocesses {
+            if let Some(subprocesses) = &self.subprocesses {
                 subprocesses.wait_for_exit().await;
             }
             abandon_all(holds, self.client()).await;

@@ -59,6 +59,10 @@ impl Session {
                     Some(ProcessState::Stopped) if !was_idle => {}
                     _ => last_running = now,
                 }
+
+                if let Some(subprocesses) = &self.subprocesses {
+                    subprocesses.observe();
+                }
                 next_poll = now + POLL_INTERVAL;
             }
 
