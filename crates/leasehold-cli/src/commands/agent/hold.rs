@@ -9,6 +9,7 @@
 //! so that only one client at a time uses the ticket (see `worker`).
 
 use super::detached::DetachedLocks;
+use super::extended::ExtendedLocks;
 use super::requests::AcquireRequest;
 use super::ticket::Ticket;
 use super::worker::{HoldEnd, TicketWorker};
@@ -23,6 +24,7 @@ use leasehold::{
 };
 use std::fmt;
 use std::time::Duration;
+use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 const DETACH_TIMEOUT: Duration = Duration::from_secs(8);
@@ -34,6 +36,7 @@ pub struct AgentHold {
     /// Set for a `resume`, whose guards are the reservation. Dropping those guards does not release
     /// it: only [`TicketWorker::finish`] does.
     worker: Option<Box<TicketWorker>>,
+    extended: Option<ExtendedLocks>,
     min_hold_end: Instant,
     max_hold_end: Instant,
     /// The last deadline that was reported to the client, which may rely on the lock until then.
@@ -108,6 +111,7 @@ impl AgentHold {
             is_kept_when_stopped: false,
             request,
             worker: None,
+            extended: None,
         }
     }
 
@@ -167,6 +171,22 @@ impl AgentHold {
         self.is_kept_when_stopped = true;
     }
 
+    /// Checks the argument of [`AgentHold::set_extended_ttl`].
+    ///
+    /// # Errors
+    /// `ttl` is out of range, or the hold was resumed, so that its ticket decides when it ends.
+    pub fn check_extended_ttl(&self, ttl: Duration) -> Result<(), Error> {
+        if self.worker.is_some() {
+            return Err(Error::config("a resumed hold takes no extended_ttl_ms"));
+        }
+        Ok(HoldPolicy::with_ttl(ttl).check()?)
+    }
+
+    /// Records that the client extends the locks to `ttl` in the store, and keeps them that long.
+    pub fn set_extended_ttl(&mut self, client: &Client, ttl: Duration) {
+        self.extended = Some(ExtendedLocks::new(client, self.guards(), ttl));
+    }
+
     /// Replaces `min_hold_ms`, counted from now.
     ///
     /// # Errors
@@ -220,7 +240,11 @@ impl AgentHold {
             return Some(HoldLoss::MaxHold);
         }
 
-        if !self.is_kept_when_stopped && now.since(last_running) > self.request.ttl() {
+        let ttl = match &self.extended {
+            Some(extended) => extended.ttl(),
+            None => self.request.ttl(),
+        };
+        if !self.is_kept_when_stopped && now.since(last_running) > ttl {
             return Some(HoldLoss::Stopped);
         }
 
@@ -234,7 +258,9 @@ impl AgentHold {
     /// Releases the locks. If the store does not reply, `was_held` is true, with a warning.
     ///
     /// With `keep_on_failure`, a reservation is released only if its job is done.
-    pub async fn release(self, client: &Client, ending: HoldEnd) -> ReleaseResult {
+    pub async fn release(mut self, client: &Client, ending: HoldEnd) -> ReleaseResult {
+        let extended = self.extended.take();
+        let min_hold_end = self.min_hold_end;
         let name = self.guards()[0].resource().clone();
         let is_kept = self.keeps_reservation(ending);
         let starts_cooldown = self.starts_cooldown() && !is_kept;
@@ -258,6 +284,12 @@ impl AgentHold {
                 .ok()
                 .map(|all| all.iter().all(is_ok))
         };
+
+        if let Some(extended) = extended
+            && was_held != Some(true)
+        {
+            spawn_local(extended.release(min_hold_end.since(now())));
+        }
 
         let warning = match was_held {
             Some(false) | None if starts_cooldown => {
@@ -394,7 +426,7 @@ impl AgentHold {
     }
 
     /// Releases the locks with `lock_delay`, because the client may have left work behind.
-    async fn abandon(self, client: &Client) {
+    async fn abandon(mut self, client: &Client) {
         // If this agent dies, the client may send another one a `free` request, which releases
         // these claim ids. So no later hold may get them by a hand-off.
         self.guards().iter().for_each(Guard::forbid_hand_off);
@@ -402,6 +434,13 @@ impl AgentHold {
 
         if self.worker.is_some() {
             self.end_attempt(client, HoldEnd::Lost, lock_delay).await;
+            return;
+        }
+
+        // `lock_delay` must not shorten a `min_hold_ms` cooldown that is still running.
+        let cooldown = lock_delay.max(self.min_hold_end.since(now()));
+        if let Some(extended) = self.extended.take() {
+            extended.release(cooldown).await;
             return;
         }
 
@@ -413,8 +452,6 @@ impl AgentHold {
             return;
         }
 
-        // `lock_delay` must not shorten a `min_hold_ms` cooldown that is still running.
-        let cooldown = lock_delay.max(self.min_hold_end.since(now()));
         let release = async |guard: &Guard| {
             let hold = client.hold_of(guard.resource(), guard.claim());
             // The guard keeps the lock until the store replies.

@@ -13,6 +13,7 @@ mod claims;
 mod clients;
 mod credentials;
 mod detached;
+mod extended;
 mod hold;
 mod instance;
 mod lines;

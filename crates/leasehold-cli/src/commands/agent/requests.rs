@@ -169,6 +169,8 @@ pub struct CheckRequest {
     /// From now on, the hold outlasts any stop of the client's process.
     #[serde(default)]
     pub keep_when_stopped: bool,
+    /// The TTL to which the client itself extends the locks in the store.
+    pub extended_ttl_ms: Option<u64>,
 }
 
 /// A `check` of protocol version 1, which ignores `min_hold_ms` like any other unknown field.
@@ -315,7 +317,13 @@ impl AgentVerb {
             (AgentVerb::Acquire, 1) => &ACQUIRE_FIELDS[..ACQUIRE_FIELDS.len() - 1],
             (AgentVerb::Hello, _) | (_, 1) => return None,
             (AgentVerb::Acquire, _) => &ACQUIRE_FIELDS,
-            (AgentVerb::Check, _) => &["hold", "max_hold_ms", "min_hold_ms", "keep_when_stopped"],
+            (AgentVerb::Check, _) => &[
+                "hold",
+                "max_hold_ms",
+                "min_hold_ms",
+                "keep_when_stopped",
+                "extended_ttl_ms",
+            ],
             (AgentVerb::Downgrade, _) => &["hold"],
             (AgentVerb::Release, _) => &["hold", "done"],
             (AgentVerb::Detach, _) => &["hold", "ttl_ms"],
@@ -376,6 +384,7 @@ impl<'a> RequestHead<'a> {
                     max_hold_ms,
                     min_hold_ms: None,
                     keep_when_stopped: false,
+                    extended_ttl_ms: None,
                 })
             }
             AgentVerb::Check => AgentRequest::Check(serde_json::from_slice(line)?),

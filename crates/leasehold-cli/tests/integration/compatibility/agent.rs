@@ -144,6 +144,14 @@ fn acquire_accepts_all_options() {
         true
     );
 
+    for change in [
+        json!({"hold": grant["id"], "keep_when_stopped": true}),
+        json!({"hold": grant["id"], "extended_ttl_ms": HOUR_MS}),
+    ] {
+        let response = session.request("check", change);
+        assert!(response["for_ms"].as_u64().unwrap() > 0, "{response}");
+    }
+
     let shorter = session.request(
         "check",
         json!({"hold": grant["id"], "max_hold_ms": HOUR_MS / 4}),

@@ -365,9 +365,17 @@ impl Session {
 
     fn check(&self, id: u64, req: &CheckRequest, read_at: Instant) {
         let remaining = self.claims.borrow_mut().with_hold(req.hold, |hold| {
-            // This comes first because it can fail, and a failed request must change nothing.
+            // These two come first because they can fail, and a failed request must change nothing.
+            let extended_ttl = req.extended_ttl_ms.map(Duration::from_millis);
+            if let Some(ttl) = extended_ttl {
+                hold.check_extended_ttl(ttl)?;
+            }
             if let Some(ms) = req.min_hold_ms {
                 hold.set_min_hold(Duration::from_millis(ms))?;
+            }
+
+            if let Some(ttl) = extended_ttl {
+                hold.set_extended_ttl(&self.client(), ttl);
             }
             if let Some(ms) = req.max_hold_ms {
                 hold.set_max_hold(Duration::from_millis(ms));
@@ -452,6 +460,7 @@ impl Session {
                         max_hold_ms: None,
                         min_hold_ms: None,
                         keep_when_stopped: false,
+                        extended_ttl_ms: None,
                     };
                     session.check(id, &req, read_at);
                 }
