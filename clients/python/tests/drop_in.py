@@ -67,7 +67,7 @@ class Server:
 class Application:
     """A client in one of the `STYLES`. Its `call` blocks in both, and any thread may use it."""
 
-    def __init__(self, style: str, port: int) -> None:
+    def __init__(self, style: str, port: int, **options: Any) -> None:
         self._is_async = style == "async"
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever)
@@ -81,6 +81,7 @@ class Application:
             port=port,
             retry=retry_class(NoBackoff(), 1),
             retry_on_error=[redis.ConnectionError],
+            **options,
         )
 
     def __enter__(self) -> Application:

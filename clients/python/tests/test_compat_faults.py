@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
 import time
@@ -17,6 +18,8 @@ from redis.exceptions import LockNotOwnedError, OutOfMemoryError
 import leasehold_lock
 from conftest import LIMIT, SHORT_TTL, Start, eventually
 from drop_in import STYLES, Application, Server
+from leasehold_lock._protocol import encode
+from leasehold_lock.compat import _grants, _waiter
 from leasehold_lock.compat.redis import Lock, url_of
 
 DAY = 86_400
@@ -168,3 +171,141 @@ def test_an_extended_lock_outlasts_a_stop(server: Server, start: Start) -> None:
 
     child.says("released")
     assert not server.admin.exists("a")
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs SIGSTOP")
+@pytest.mark.parametrize("timeout", [None, 3600])
+def test_a_stopped_waiter_gets_a_short_ttl(
+    server: Server, start: Start, timeout: int | None
+) -> None:
+    with Lock(server.admin, "a"):
+        child = start(f"""
+            import redis
+            from leasehold_lock.compat.redis import Lock
+            say(Lock(redis.Redis("127.0.0.1", {server.port}), "a", timeout={timeout}).acquire())
+            time.sleep(600)
+        """)
+        eventually(server.count_waiters)
+        child.kill(signal.SIGSTOP)
+        os.waitpid(child.pid, os.WUNTRACED)
+
+    eventually(lambda: server.admin.ttl("a") > 10)  # the agent has accepted the grant
+    assert server.admin.ttl("a") <= 30
+
+    child.kill(signal.SIGCONT)
+    child.says("True")
+    assert server.admin.ttl("a") > (timeout or DAY) - LIMIT
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs SIGSTOP")
+def test_a_stop_ends_only_a_grant_that_is_not_taken_up(server: Server, start: Start) -> None:
+    with Lock(server.admin, "awaited"):
+        child = start(f"""
+            import redis
+            from leasehold_lock.compat import _waiter
+            from leasehold_lock.compat.redis import Lock
+            _waiter._INITIAL_TTL = {SHORT_TTL}
+            client = redis.Redis("127.0.0.1", {server.port})
+            with Lock(client, "held"), Lock(client, "awaited"): say("holds both")
+            say("released")
+        """)
+        eventually(server.count_waiters)
+        child.kill(signal.SIGSTOP)
+        os.waitpid(child.pid, os.WUNTRACED)
+
+    with Lock(server.admin, "awaited", blocking_timeout=LIMIT):
+        assert not server.admin.lock("held").acquire(blocking_timeout=1)
+        child.kill(signal.SIGCONT)
+        eventually(server.count_waiters)
+        assert child.is_silent()
+
+    child.says("holds both")
+    child.says("released")
+
+
+def test_an_outage_may_outlast_the_initial_ttl(
+    server: Server, start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_waiter, "_INITIAL_TTL", SHORT_TTL)
+    child = start(f"""
+        import redis
+        from leasehold_lock.compat import _waiter
+        from leasehold_lock.compat.redis import Lock
+        _waiter._INITIAL_TTL = {SHORT_TTL}
+        say(Lock(redis.Redis("127.0.0.1", {server.port}), "abandoned").acquire())
+        time.sleep(600)
+    """)
+    child.says("True")
+
+    with Application("blocking", server.port) as app:
+        kept = app.lock("kept")
+        released = app.lock("released")
+        assert kept.acquire()
+        assert released.acquire()
+
+        with server.down():
+            child.kill()
+            with pytest.raises(redis.ConnectionError):
+                released.release()
+            time.sleep(SHORT_TTL + 1)
+
+        eventually(lambda: not server.admin.exists("released", "abandoned"))
+        assert kept.owned()
+        kept.release()
+        assert not kept.locked()
+
+
+def test_an_older_agent_gets_the_long_ttl_at_once(
+    app: Application, server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def with_unknown_field(fields: Any) -> str:
+        return encode(fields).replace("extended_ttl_ms", "unknown")
+
+    monkeypatch.setattr(_grants, "encode", with_unknown_field)
+    lock = app.lock("a", thread_local=False)
+
+    assert app.call(lock.acquire, blocking=False)
+
+    assert lock.local.token.grant.hold.remaining() > DAY / 2
+    app.call(lock.release)
+    assert not server.admin.exists("a")
+
+
+def test_the_long_ttl_is_renewed(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_waiter, "_INITIAL_TTL", SHORT_TTL)
+    monkeypatch.setattr(_waiter, "_MAX_WAITER_TTL", SHORT_TTL)
+    monkeypatch.setattr(_waiter, "_MAX_TTL", 2 * SHORT_TTL)
+
+    with Lock(server.admin, "a"):
+        server.admin.expire("a", int(SHORT_TTL))
+
+        eventually(lambda: server.admin.ttl("a") > SHORT_TTL + 1)
+
+
+def test_a_brief_hold_is_released_by_one_request(
+    app: Application, server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_grants, "_BRIEF_HOLD_LIMIT", LIMIT)
+    lock = app.lock("a")
+    assert app.call(lock.acquire)
+    client_id = app.call(app.client.client_id)
+
+    app.call(lock.release)
+
+    (client,) = server.admin.client_list(client_id=[str(client_id)])
+    assert client["cmd"].startswith("client")
+    assert not server.admin.exists("a")
+
+
+def test_the_release_of_a_brief_hold_reports_a_loss(
+    app: Application, server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_grants, "_BRIEF_HOLD_LIMIT", LIMIT)
+    lock = app.lock("a")
+    assert app.call(lock.acquire)
+    server.admin.set("a", "rival")
+
+    with pytest.raises(LockNotOwnedError):
+        app.call(lock.release)
+
+    assert server.admin.get("a") == b"rival"

@@ -7,6 +7,7 @@ import socket
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 import redis
@@ -74,6 +75,20 @@ def test_the_credential_provider_of_redis_py_is_asked_again(vault: Vault) -> Non
         vault.rotate("second")
         eventually(vault.has_clients)
         lock.release()
+
+
+def test_new_passwords_of_redis_py_open_no_connections(vault: Vault) -> None:
+    admin: Any = vault.admin
+    with redis.Redis.from_url(vault.url, credential_provider=vault) as client:
+        for number in range(20):
+            vault.password = f"token-{number}"
+            admin.execute_command("ACL SETUSER", "app", f">{vault.password}")
+            lock = Lock(client, "a")
+            with lock:
+                assert lock.fence
+
+        assert sum(each["user"] == "app" for each in admin.client_list()) < 10
+        assert "//app:token-19@" in url_of(client)
 
 
 def test_a_provider_that_fails_is_logged_and_asked_again(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import os
 from typing import Any
 from urllib.parse import quote
 
@@ -52,17 +53,24 @@ def options_of(client: Any) -> dict[str, Any]:
 
 def url_of(client: Any) -> str:
     """Return the URL of the server that a client of redis-py uses, without a prefix for locks."""
+    return _url_with(client, options_of(client))
+
+
+def stable_url_of(client: Any) -> str:
+    """Return that URL without the login that a credential provider supplies for the server."""
+    return _url_with(client, {**options_of(client), "credential_provider": None})
+
+
+def _url_with(client: Any, options: dict[str, Any]) -> str:
     if hasattr(client, "nodes_manager"):
         nodes = client.nodes_manager
         hosts = [_address(node.host, node.port) for node in nodes.startup_nodes.values()]
-        options = nodes.connection_kwargs
-        if _inherits(options.get("connection_class"), "SSLConnection"):
+        if inherits(options.get("connection_class"), "SSLConnection"):
             options = {**options, "ssl": True}
         return _url("+cluster", hosts, options, "")
 
     pool = client.connection_pool
-    options = pool.connection_kwargs
-    if _inherits(pool.connection_class, "SSLConnection"):
+    if inherits(pool.connection_class, "SSLConnection"):
         options = {**options, "ssl": True}
     database = options.get("db") or 0
 
@@ -74,15 +82,15 @@ def url_of(client: Any) -> str:
         url = _url("+sentinel", hosts, options, f"{pool.service_name}/{database}")
         return url + _login("sentinel_", sentinels[0])
 
-    if _inherits(pool.connection_class, "UnixDomainSocketConnection"):
+    if inherits(pool.connection_class, "UnixDomainSocketConnection"):
         query = f"db={database}{_login('', options)}&prefix="
-        return f"redis+unix://{quote(options['path'])}?{query}"
+        return f"redis+unix://{quote(os.fspath(options['path']))}?{query}"
 
     host = _address(options.get("host", "localhost"), options.get("port", 6379))
     return _url("", [host], options, str(database))
 
 
-def _inherits(kind: object, name: str) -> bool:
+def inherits(kind: object, name: str) -> bool:
     """Compare by name, since `redis` and `redis.asyncio` each have a class of that name."""
     return any(base.__name__ == name for base in _bases(kind))
 
@@ -102,7 +110,7 @@ def _url(kind: str, hosts: list[str], options: dict[str, Any], path: str) -> str
     query = "prefix="  # an empty prefix gives a lock the same key as in redis-py
     for key, option in _TLS_FILE_OPTIONS.items():
         if has_tls and options.get(option):
-            query += f"&{key}={quote(options[option])}"
+            query += f"&{key}={quote(os.fspath(options[option]))}"
     query += _opt_out(options) if has_tls else ""
     return f"redis{'s' * has_tls}{kind}://{login}{','.join(hosts)}/{path}?{query}"
 

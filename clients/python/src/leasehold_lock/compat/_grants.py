@@ -8,6 +8,7 @@ key survives, so the loss of a `Hold` need not end its `Grant`.
 from __future__ import annotations
 
 import math
+import re
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -27,6 +28,12 @@ LOCK_DELAY_MS = 1
 The agent makes no local hand-offs, so each grant has a value of its own, and each waiter asks Redis
 itself. And a waiter does not change the key's value, so that value can serve as redis-py's token.
 """
+
+VALUE_PATTERN = re.compile(rb"[0-9a-f]{32}\+[0-9]*")
+"""The value of a key that an agent holds."""
+
+_BRIEF_HOLD_LIMIT = 0.05
+"""For so many seconds after a grant, a release does not first ask who owns the key."""
 
 _SWEEP_INTERVAL = 10.0
 """The shortest time between two searches for expired grants, in seconds."""
@@ -59,6 +66,7 @@ class Grant:
         self.alias = alias
         """The token that the application has chosen."""
 
+        self._granted_at = now()
         self._is_releasing = False
         self._can_retry_release = False
         self._earliest_end = max(hold.deadline, hold.request.sent + hold.max_hold)
@@ -66,6 +74,21 @@ class Grant:
 
         hold.logs_loss = False  # expiry is a normal end of such a lock
         hold.can_free = False  # `release` deletes the key itself
+
+    def announce_ttl(self, ttl: float) -> Call:
+        """Tell the agent that the key now lasts for so many seconds, beyond its own lease."""
+        connection = self.hold.connection
+        fields = encode({"hold": self.hold.id, "extended_ttl_ms": round(ttl * 1000)})
+        return connection.send(Call(connection, RESPONSE_TIMEOUT, self.hold), "check", fields)
+
+    async def discard(self, transport: Transport) -> bool:
+        """Release a grant that the application never got. Return whether the agent had the key."""
+        await transport.release(self.hold)
+        if self._is_release_confirmed():
+            return True
+
+        await transport.evaluate(scripts.DELETE, self.value)
+        return False
 
     def register(self, url: str) -> Token:
         """Keep the grant until it is over. Return its token."""
@@ -109,15 +132,22 @@ class Grant:
             return True
 
         was_owned = self._is_open()
+        is_brief = now() - self._granted_at < _BRIEF_HOLD_LIMIT and self.hold.is_live()
         try:
             # Ask first: if the agent cannot confirm its release, it retries in the background, and
-            # a missing key no longer shows whether the lock was lost.
-            was_owned = await self.is_owned(transport)
+            # a missing key no longer shows whether the lock was lost. For a brief hold, where the
+            # round trip counts, the grant itself is recent enough to answer that.
+            if not is_brief:
+                was_owned = await self.is_owned(transport)
             self._is_releasing = True
             await transport.release(self.hold)
 
-            if not self._is_release_confirmed():
-                await transport.evaluate(scripts.DELETE, self.value)
+            if self._is_release_confirmed():
+                return was_owned
+
+            is_deleted = await transport.evaluate(scripts.DELETE, self.value)
+            if is_brief and self.hold.state is LOST and self.hold.reason != "agent":
+                return was_owned and is_deleted
             return was_owned
         except BaseException:
             self._can_retry_release = was_owned

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 import sys
 import warnings
 from collections.abc import Iterator
@@ -16,22 +15,24 @@ from redis.exceptions import LockNotOwnedError
 from .._options import seconds
 from . import _grants as grants
 from . import _scripts as scripts
-from ._clients import encode, is_fake
+from ._clients import encode
+from ._eligibility import Ineligible, require_eligible
 from ._grants import Grant, Token
 from ._transports import Transport
 from ._waiter import Waiter
 
-_MAX_NAME_SIZE = 512
-"""The longest name that the agent accepts, in bytes."""
-
-_VALID_NAME = re.compile(r"[^\x00-\x1f\x7f-\x9f\udc80-\udcff]+")
-"""Excludes control characters, and the surrogates that stand for invalid UTF-8."""
-
 
 class Operations:
-    """Works on the attributes of a lock of redis-py, which the application may change."""
+    """Works on the attributes of a lock of redis-py, which the application may change.
 
-    def __init__(self, lock: Any, transport: type[Transport]) -> None:
+    The constructor and the methods raise `Ineligible` if redis-py's own method must do the work.
+    """
+
+    def __init__(self, lock: Any, transport: type[Transport], token: object = None) -> None:
+        # A grant stays with the agent, whatever has happened to the client since.
+        if not isinstance(token, Token):
+            require_eligible(lock.redis, lock.name)
+
         self._lock = lock
         self._transport = transport(lock.redis, lock.name)
 
@@ -47,13 +48,24 @@ class Operations:
         if blocking_timeout is None:
             blocking_timeout = lock.blocking_timeout
 
-        alias = None
-        if token is not None:
-            _warn("ignores `token` outside this process, so no other can release or extend by it")
-            alias = encode(lock.redis, token)
-
+        alias = None if token is None else encode(lock.redis, token)
         wait = _wait_seconds(blocking_timeout) if blocking else 0.0
-        return await Waiter(lock, self._transport, wait, alias).acquire(sleep)
+        is_granted = await Waiter(lock, self._transport, wait, alias).acquire(sleep)
+
+        # Only now is it certain that redis-py's own lock, which stores the token, is not used.
+        if token is not None:
+            self._warn_of_token(is_granted=is_granted)
+        return is_granted
+
+    def _warn_of_token(self, *, is_granted: bool) -> None:
+        try:
+            _warn("ignores `token` outside this process, so no other can release or extend by it")
+        except Warning:
+            # A filter has made the warning an error, so the caller will not release the lock.
+            if is_granted:
+                self._lock.local.token.grant.forget()
+                self._lock.local.token = None
+            raise
 
     def fence(self) -> int | None:
         """Return the fencing token, without a request."""
@@ -79,7 +91,8 @@ class Operations:
     async def extend(self, additional_time: float, replace_ttl: bool) -> Literal[True]:
         """Change when the lock expires."""
         # RedBeat swaps the script for one without that argument, which always replaces the time.
-        if "ARGV[3]" not in str(getattr(self._lock.lua_extend, "script", "ARGV[3]")):
+        script = getattr(self._lock.lua_extend, "script", None)
+        if isinstance(script, str | bytes) and "ARGV[3]" not in str(script):
             replace_ttl = True
         return await self._extend("extend", float(additional_time), replace=replace_ttl)
 
@@ -108,8 +121,15 @@ class Operations:
             if is_unique or await grant.is_owned(self._transport):
                 return grant
 
-        # redis-py asks Redis about any token, and so reports an outage.
-        await self._transport.evaluate(scripts.HAS_VALUE, b"")
+        value = b"" if token is None else encode(self._lock.redis, token)
+        may_be_native = bool(value) and not grants.VALUE_PATTERN.fullmatch(value)
+        if may_be_native and self._lock._was_ineligible:
+            raise Ineligible
+
+        # redis-py asks Redis about any token, and so reports an outage. The token may also be from
+        # another object or process that got redis-py's own lock.
+        if await self._transport.evaluate(scripts.HAS_VALUE, value) and may_be_native:
+            raise Ineligible
         return None
 
     def _candidates(self, token: object) -> list[Grant]:
@@ -141,25 +161,23 @@ def _clear_token(local: Any, token: object) -> None:
         local.token = None
 
 
-def uses_agent(lock: Any) -> bool:
-    """Return whether the agent can hold a lock. If not, the methods of redis-py do."""
-    if is_fake(lock.redis):
-        return False
+def prepare_native(lock: Any, error: Ineligible) -> None:
+    """Prepare a lock for the methods of redis-py, and warn of the reason."""
+    lock._was_ineligible = True
 
-    key = encode(lock.redis, lock.name)
-    if len(key) <= _MAX_NAME_SIZE and _VALID_NAME.fullmatch(key.decode(errors="surrogateescape")):
-        return True
+    # redis-py keeps its scripts in the class, where those of a mock would reach real clients.
+    for verb in ("release", "extend", "reacquire"):
+        if getattr(lock, f"lua_{verb}") is None:
+            source = getattr(lock, f"LUA_{verb.upper()}_SCRIPT")
+            setattr(lock, f"lua_{verb}", lock.redis.register_script(source))
 
-    _warn_of_name()
-    return False
+    if error.reason:
+        _warn_of_native_lock(error.reason)
 
 
-@cache  # one warning for each process
-def _warn_of_name() -> None:
-    _warn(
-        "uses redis-py's own lock, without a queue or a fencing token, for names that are not "
-        f"1 to {_MAX_NAME_SIZE} bytes of UTF-8 without control characters"
-    )
+@cache  # one warning for each reason
+def _warn_of_native_lock(reason: str) -> None:
+    _warn(f"uses redis-py's own lock, without a queue or a fencing token, because {reason}")
 
 
 def _wait_seconds(timeout: Any) -> float:

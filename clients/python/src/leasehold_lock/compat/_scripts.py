@@ -22,8 +22,14 @@ local left_ms = redis.call('PTTL', KEYS[1]) + ARGV[2]
 return redis.call('PEXPIRE', KEYS[1], string.format('%.0f', left_ms))"""
 """Lets the key expire ARGV[2] ms later if it has the value ARGV[1]. Returns 1 if it has."""
 
-PROBE = """\
+KEY_IS_CHANGED = -1
+
+PROBE = f"""\
+if KEYS[1] ~= ARGV[1] then return {KEY_IS_CHANGED} end
 local exists = redis.call('EXISTS', KEYS[1])
 local failure = redis.pcall('SET', KEYS[1], '', exists == 1 and 'NX' or 'XX')
 return failure or exists"""
-"""Returns 1 if the key exists. Its `SET` never writes, but fails whenever redis-py's would."""
+"""Returns 1 if the key exists, or `KEY_IS_CHANGED` if the client sent another key than ARGV[1].
+
+Its `SET` never writes, but fails whenever redis-py's would.
+"""

@@ -31,6 +31,7 @@ class Transport(ABC):
 
     def __init__(self, client: Any, name: object) -> None:
         self.client = client
+        self.name = name
         self.key = encode(client, name)
 
     @abstractmethod
@@ -46,11 +47,21 @@ class Transport(ABC):
         """Release a hold through the agent."""
 
     @abstractmethod
+    async def resolve(self, result: Any) -> Any:
+        """Return the reply to a command, given what the client's method has returned."""
+
     async def evaluate(self, script: str, *arguments: bytes | int) -> bool:
+        """Run a script that returns 1 or 0."""
+        return bool(await self.run_script(script, *arguments))
+
+    async def run_script(self, script: str, *arguments: bytes | int) -> Any:
         """Run a script on the key, with the retries and the errors of the application's client.
 
-        Like redis-py and the agent, it uses `EVALSHA`: an ACL may deny `EVAL`.
+        The call is that of redis-py's lock, so a wrapper changes it in the same way. It uses
+        `EVALSHA`: an ACL may deny `EVAL`.
         """
+        call = self.client.register_script(script)
+        return await self.resolve(call(keys=[self.name], args=list(arguments), client=self.client))
 
 
 class BlockingTransport(Transport):
@@ -66,8 +77,8 @@ class BlockingTransport(Transport):
     async def release(self, hold: Hold) -> None:
         release(hold)
 
-    async def evaluate(self, script: str, *arguments: bytes | int) -> bool:
-        return bool(self.client.register_script(script)([self.key], arguments))
+    async def resolve(self, result: Any) -> Any:
+        return result
 
 
 class AsyncTransport(Transport):
@@ -82,8 +93,8 @@ class AsyncTransport(Transport):
     async def release(self, hold: Hold) -> None:
         await release_async(hold, hold.begin_release())
 
-    async def evaluate(self, script: str, *arguments: bytes | int) -> bool:
-        return bool(await self.client.register_script(script)([self.key], arguments))
+    async def resolve(self, result: Any) -> Any:
+        return await result
 
 
 def complete(operation: Coroutine[Any, Any, T]) -> T:

@@ -3,29 +3,51 @@
 from __future__ import annotations
 
 import math
+import os
+import re
 from contextlib import closing, suppress
-from functools import lru_cache, partial
-from typing import Any
+from functools import partial
+from typing import Any, NoReturn
 
 from redis import exceptions
 
 from .._connection import Call
-from .._credentials import CredentialProvider
-from .._errors import InvalidRequest, NoAgent, PermissionDenied, Unavailable
+from .._errors import InvalidRequest, NoAgent, PermissionDenied, Unavailable, Unsupported
 from .._flows import Acquisition
 from .._hold import Hold
-from .._locks import Locks, connect
 from .._options import seconds
 from .._protocol import Message, now
 from . import _grants as grants
 from . import _scripts as scripts
-from ._clients import options_of, url_of
+from ._clients import options_of
+from ._eligibility import Ineligible, has_stock_connections, is_stock
 from ._grants import LOCK_DELAY_MS, Grant
+from ._stores import store_of
 from ._transports import Transport
 
 # The range of TTLs that the agent accepts, in seconds.
 _MIN_TTL = 0.4
 _MAX_TTL = 86_400.0
+
+_MAX_WAITER_TTL = 30.0
+"""A dead or stopped waiter can block a lock for its TTL, so it requests at most so many seconds."""
+
+_INITIAL_TTL = 20.0
+"""Replaces a longer TTL until the application has the lock. It leaves time to notice a stop."""
+
+_BYPASS_INTERVAL = 60.0
+"""After how many seconds an agent that was rejected is tried again, as an ACL may have changed."""
+
+_TEST_KEY_TTL_MS = 60_000
+
+_CHANGES_KEYS = "the client changes its keys, as a prefix does, or sends them to another database"
+
+_DENIAL_IN_SCRIPT = re.compile("ACL failure in script|executing the script can't run")
+
+_ACL_REASON = (
+    r'the ACL denies what the agent needs: add what it lacks of the key pattern "~\x01*", the '
+    r'channel pattern "&\x01*", and +@read +@write +@scripting +@connection +@pubsub +time'
+)
 
 _PROBE_INTERVAL = 0.5
 """How many seconds pass between two checks of a waiter that Redis accepts writes."""
@@ -50,9 +72,13 @@ class Waiter:
         # In redis-py, `timeout` is the time after which the lock expires, not a limit on the wait.
         self._max_hold = seconds("timeout", lock.timeout) if lock.timeout else math.inf
 
-        self._url = url_of(transport.client)
-        provider = options_of(transport.client).get("credential_provider")
-        self._pool = _locks(self._url, provider and provider.get_credentials)._pool
+        # The key lasts for the TTL plus the lock delay. As far as the agent allows, that is the
+        # lock's timeout, so that it outlasts an outage or a crashed host as with redis-py.
+        self._ttl = min(max(self._max_hold - LOCK_DELAY_MS / 1000, _MIN_TTL), _MAX_TTL)
+
+        self._store = store_of(transport.client)
+        self._pool = self._store.pool(transport.client)
+        self._is_stock = is_stock(transport.client)
 
         self._deadline = now() + wait
         self._reconnect_deadline = now() + max(wait, _RECONNECT_TIMEOUT)
@@ -61,19 +87,50 @@ class Waiter:
         """Store a token in the lock. Return whether it was granted in time."""
         grants.sweep()
 
+        try:
+            if not self._is_stock:
+                await self._test_client()
+            return await self._wait(sleep)
+        except Ineligible as error:
+            if self._deadline < math.inf:
+                error.time_left = self._time_left()
+            raise
+
+    async def _test_client(self) -> None:
+        """Detect changed keys before the agent touches one that may be another application's."""
+        transport = self._transport
+        client = transport.client
+        if type(client) in self._store.tested_kinds:
+            return
+
+        await self._probe()
+
+        # Some clients change the key of `SET`, but not that of a script.
+        test = type(transport)(client, f"{transport.key.decode()}:{os.urandom(8).hex()}")
+        try:
+            await test.resolve(client.set(test.name, b"1", nx=True, px=_TEST_KEY_TTL_MS))
+        except exceptions.NoPermissionError:
+            raise Ineligible("the ACL denies a test key: end its key patterns with *") from None
+        if not await test.evaluate(scripts.DELETE, b"1"):
+            await test.resolve(client.delete(test.name))
+            raise Ineligible(_CHANGES_KEYS)
+
+        self._store.tested_kinds.add(type(client))
+
+    async def _wait(self, sleep: float) -> bool:
         while True:
             is_last_attempt = now() >= self._deadline
             try:
                 if await self._attempt():
                     return True
-            except InvalidRequest as error:
+            except (InvalidRequest, Unsupported) as error:
                 if "key of another kind" not in str(error):
-                    raise
+                    await self._probe()
+                    self._store.bypass(f"the agent cannot connect: {error}", _BYPASS_INTERVAL)
                 # Like redis-py, wait for a key that is no lock to disappear.
                 await self._transport.wait(min(sleep, self._time_left()))
             except PermissionDenied as error:
-                await self._probe()
-                raise exceptions.AuthenticationError(str(error)) from error
+                await self._handle_denial(error)
             except Unavailable as error:
                 await self._wait_for_reconnect(error)
                 continue
@@ -86,16 +143,33 @@ class Waiter:
             if is_last_attempt or (is_taken and now() >= self._deadline):
                 return False
 
+    async def _handle_denial(self, error: PermissionDenied) -> NoReturn:
+        """Bypass the agent if it lacks a permission or a way to log in. A wrong password fails."""
+        await self._probe()
+
+        if "no permission" in str(error):
+            self._store.bypass(_ACL_REASON, _BYPASS_INTERVAL)
+
+        client = self._transport.client
+        has_other_login = options_of(client).get("username") or not has_stock_connections(client)
+        if "the URL has none" in str(error) and has_other_login:
+            self._store.bypass("the agent cannot log in as the client does", _BYPASS_INTERVAL)
+
+        raise exceptions.AuthenticationError(str(error)) from error
+
     def _time_left(self) -> float:
         return max(self._deadline - now(), 0.0)
 
     async def _attempt(self) -> bool:
         transport = self._transport
         name = transport.key.decode()
-        earlier = grants.find_latest(self._url, transport.key)
+        earlier = grants.find_latest(self._store.url, transport.key)
+
+        starts_short = self._ttl > _MAX_WAITER_TTL and not self._store.has_old_agent
+        request = self._request(name, _INITIAL_TTL if starts_short else self._ttl)
 
         connect_agent = partial(transport.connect, self._pool)
-        acquisition = Acquisition(self._pool, connect_agent, name, self._request(name))
+        acquisition = Acquisition(self._pool, connect_agent, name, request)
         try:
             hold = await self._run(acquisition)
             if hold is None:
@@ -106,20 +180,33 @@ class Waiter:
                 earlier.mark_deleted()
 
             grant = Grant(hold, self._alias)
-            if not await self._cover_timeout(grant):
-                acquisition.abandon()
+            # The agent learns of the long TTL first, so that it always deletes such a key.
+            notice = grant.announce_ttl(self._ttl) if starts_short else None
+            has_key = await self._take_up(grant, starts_short=starts_short)
+
+            if notice:
+                await transport.wait(notice)
+                if _is_unsupported(notice):
+                    self._store.has_old_agent = True
+                    await grant.discard(transport)
+                    return await self._attempt()
+
+            is_answered = notice is None or notice.response is not None
+            # As in redis-py, a tiny timeout may be over before `acquire` returns.
+            has_time = self._max_hold < _MIN_TTL or hold.remaining() > 0
+            if not (has_key and is_answered and has_time):
+                was_in_store = await grant.discard(transport)
+                if was_in_store and not has_key:
+                    raise Ineligible(_CHANGES_KEYS)
                 return False
 
-            self._lock.local.token = grant.register(self._url)
+            self._lock.local.token = grant.register(self._store.url)
             return True
         except BaseException:
             acquisition.abandon()
             raise
 
-    def _request(self, name: str) -> Message:
-        # The key lasts for the TTL plus the lock delay. As far as the agent allows, that is the
-        # lock's timeout, so that it outlasts an outage or a crashed host as with redis-py.
-        ttl = min(max(self._max_hold - LOCK_DELAY_MS / 1000, _MIN_TTL), _MAX_TTL)
+    def _request(self, name: str, ttl: float) -> Message:
         request = {"name": name, "ttl_ms": round(ttl * 1000), "lock_delay_ms": LOCK_DELAY_MS}
 
         if self._max_hold < math.inf:
@@ -165,25 +252,34 @@ class Waiter:
     async def _probe(self) -> bool:
         """Return whether the key exists. Raise the client's own error if it cannot be written."""
         # Only a grant from before the probe is certainly gone if the key is missing.
-        earlier = grants.find_latest(self._url, self._transport.key)
-        exists = await self._transport.evaluate(scripts.PROBE)
-        if earlier and not exists:
+        earlier = grants.find_latest(self._store.url, self._transport.key)
+        try:
+            result = await self._transport.run_script(scripts.PROBE, self._transport.key)
+        except exceptions.ResponseError as error:
+            # An ACL that is made for redis-py's lock may lack a command of the script.
+            if _DENIAL_IN_SCRIPT.search(str(error)):
+                self._store.bypass(_ACL_REASON, _BYPASS_INTERVAL)
+            raise
+
+        if result == scripts.KEY_IS_CHANGED:
+            raise Ineligible(_CHANGES_KEYS)
+        if earlier and not result:
             earlier.mark_deleted()
-        return exists
+        return bool(result)
 
-    async def _cover_timeout(self, grant: Grant) -> bool:
-        """Let the key last for the whole timeout without a renewal. Return whether it is held."""
-        if not _MIN_TTL <= self._max_hold < math.inf:
-            return True
-
+    async def _take_up(self, grant: Grant, *, starts_short: bool) -> bool:
+        """Let the key last for the whole timeout. Return false if the client does not find it."""
         # On a hot lock, a waiter's key inherits the expiry of its queue entry.
         is_prompt = now() - grant.hold.request.sent < _PROMPT_GRANT_LIMIT
-        if is_prompt and self._max_hold <= _MAX_TTL:
-            return True
+        is_covered = is_prompt and self._max_hold <= _MAX_TTL
+        has_timeout = _MIN_TTL <= self._max_hold < math.inf
 
-        timeout_ms = round(self._max_hold * 1000)
-        has_key = await self._transport.evaluate(scripts.SET_EXPIRY, grant.value, timeout_ms)
-        return has_key and grant.hold.remaining() > 0
+        if starts_short or (has_timeout and not is_covered):
+            expiry_ms = round((self._max_hold if has_timeout else _MAX_TTL) * 1000)
+            return await self._transport.evaluate(scripts.SET_EXPIRY, grant.value, expiry_ms)
+
+        # A prefix or a server may depend on the name or the caller, so each grant is checked.
+        return self._is_stock or await self._transport.evaluate(scripts.HAS_VALUE, grant.value)
 
     async def _wait_for_reconnect(self, error: Unavailable) -> None:
         """Raise an error of redis-py, unless the agent may only be slower than the client."""
@@ -191,12 +287,18 @@ class Waiter:
 
         # Without a deadline, the agent fails only if it has never reached the server.
         has_time = now() < self._reconnect_deadline < math.inf
-        if isinstance(error, NoAgent) or not has_time:
+        if isinstance(error, NoAgent):
             raise exceptions.ConnectionError(str(error)) from error
-        await self._transport.wait(_RECONNECT_DELAY)
+        if has_time:
+            await self._transport.wait(_RECONNECT_DELAY)
+            return
+
+        # The client has its own way to the server, such as a tunnel. A retry would be slow too.
+        if not self._pool.has_seen_store and not has_stock_connections(self._transport.client):
+            self._store.bypass(f"the agent cannot connect: {error}", math.inf)
+        raise exceptions.ConnectionError(str(error)) from error
 
 
-@lru_cache  # the password of a credential provider changes, and thereby the URL
-def _locks(url: str, credentials: CredentialProvider | None = None) -> Locks:
-    # With a fallback, the locks would have other keys than those of redis-py.
-    return connect(url, fallback="none", credentials=credentials)
+def _is_unsupported(call: Call) -> bool:
+    """Return whether the agent lacks a field of a `check`. Version 1 ignores such a field."""
+    return call.connection.version == 1 or "error" in (call.response or {})

@@ -12,7 +12,8 @@ from typing import Any, Literal
 import redis.lock
 
 from ._clients import is_async, url_of
-from ._operations import Operations, clearing_token, uses_agent
+from ._eligibility import Ineligible
+from ._operations import Operations, clearing_token, prepare_native
 from ._transports import BlockingTransport, complete
 
 __all__ = ["Lock", "Redis", "install", "url_of"]
@@ -20,6 +21,8 @@ __all__ = ["Lock", "Redis", "install", "url_of"]
 
 class Lock(redis.lock.Lock):
     """A lock with a queue and a fencing token, which is free once its process has exited."""
+
+    _was_ineligible = False
 
     def __init__(self, redis: Any, *arguments: Any, **options: Any) -> None:
         if is_async(redis):
@@ -34,8 +37,10 @@ class Lock(redis.lock.Lock):
     @property
     def fence(self) -> int | None:
         """The fencing token: larger than that of every earlier holder."""
-        operations = self._select_operations()
-        return operations.fence() if operations else None
+        try:
+            return self._operations().fence()
+        except Ineligible:
+            return None
 
     def acquire(
         self,
@@ -45,8 +50,13 @@ class Lock(redis.lock.Lock):
         token: Any = None,
     ) -> bool:
         """Take the lock. Return whether it was granted in time. Only this process knows `token`."""
-        if operations := self._select_operations():
+        try:
+            operations = Operations(self, BlockingTransport)
             return complete(operations.acquire(sleep, blocking, blocking_timeout, token))
+        except Ineligible as error:
+            prepare_native(self, error)
+            if error.time_left is not None:
+                blocking_timeout = error.time_left
 
         # Older versions of redis-py have no parameter `sleep`.
         options = {} if sleep is None else {"sleep": sleep}
@@ -58,8 +68,10 @@ class Lock(redis.lock.Lock):
 
     def owned(self) -> bool:
         """Return whether this lock is held by the thread."""
-        if operations := self._select_operations():
-            return complete(operations.owned())
+        try:
+            return complete(self._operations().owned())
+        except Ineligible as error:
+            prepare_native(self, error)
         return super().owned()
 
     def release(self) -> None:
@@ -72,28 +84,30 @@ class Lock(redis.lock.Lock):
 
     def do_release(self, expected_token: Any) -> None:
         """Release the lock that has this token."""
-        if operations := self._select_operations():
-            return complete(operations.release(expected_token))
+        try:
+            return complete(self._operations().release(expected_token))
+        except Ineligible as error:
+            prepare_native(self, error)
         return super().do_release(expected_token)
 
     def do_extend(self, additional_time: float, replace_ttl: bool) -> Literal[True]:
         """Change when the lock expires."""
-        if operations := self._select_operations():
-            return complete(operations.extend(additional_time, replace_ttl))
+        try:
+            return complete(self._operations().extend(additional_time, replace_ttl))
+        except Ineligible as error:
+            prepare_native(self, error)
         return super().do_extend(additional_time, replace_ttl)
 
     def do_reacquire(self) -> Literal[True]:
         """Let the lock expire one timeout from now."""
-        if operations := self._select_operations():
-            return complete(operations.reacquire())
+        try:
+            return complete(self._operations().reacquire())
+        except Ineligible as error:
+            prepare_native(self, error)
         return super().do_reacquire()
 
-    def _select_operations(self) -> Operations | None:
-        """Return our methods, or else prepare those of redis-py."""
-        if uses_agent(self):
-            return Operations(self, BlockingTransport)
-        super().register_scripts()
-        return None
+    def _operations(self) -> Operations:
+        return Operations(self, BlockingTransport, getattr(self.local, "token", None))
 
 
 class Redis(redis.Redis):

@@ -11,7 +11,8 @@ from typing import Any, Literal
 import redis.asyncio.lock
 
 from ._clients import is_blocking
-from ._operations import Operations, clearing_token, uses_agent
+from ._eligibility import Ineligible
+from ._operations import Operations, clearing_token, prepare_native
 from ._transports import AsyncTransport
 
 __all__ = ["Lock"]
@@ -22,6 +23,8 @@ class Lock(redis.asyncio.lock.Lock):
 
     A cancelled `acquire` leaves the queue and holds nothing. A cancelled `release` still releases.
     """
+
+    _was_ineligible = False
 
     def __init__(self, redis: Any, *arguments: Any, **options: Any) -> None:
         if is_blocking(redis):
@@ -34,8 +37,10 @@ class Lock(redis.asyncio.lock.Lock):
     @property
     def fence(self) -> int | None:
         """The fencing token: larger than that of every earlier holder."""
-        operations = self._select_operations()
-        return operations.fence() if operations else None
+        try:
+            return self._operations().fence()
+        except Ineligible:
+            return None
 
     async def acquire(
         self,
@@ -46,8 +51,13 @@ class Lock(redis.asyncio.lock.Lock):
         sleep: float | None = None,
     ) -> bool:
         """Take the lock. Return whether it was granted in time. Only this process knows `token`."""
-        if operations := self._select_operations():
+        try:
+            operations = Operations(self, AsyncTransport)
             return await operations.acquire(sleep, blocking, blocking_timeout, token)
+        except Ineligible as error:
+            prepare_native(self, error)
+            if error.time_left is not None:
+                blocking_timeout = error.time_left
 
         # Older versions of redis-py have no parameter `sleep`.
         options = {} if sleep is None else {"sleep": sleep}
@@ -55,8 +65,10 @@ class Lock(redis.asyncio.lock.Lock):
 
     async def owned(self) -> bool:
         """Return whether this lock is held."""
-        if operations := self._select_operations():
-            return await operations.owned()
+        try:
+            return await self._operations().owned()
+        except Ineligible as error:
+            prepare_native(self, error)
         return await super().owned()
 
     async def release(self) -> None:
@@ -69,25 +81,27 @@ class Lock(redis.asyncio.lock.Lock):
 
     async def do_release(self, expected_token: Any) -> None:
         """Release the lock that has this token."""
-        if operations := self._select_operations():
-            return await operations.release(expected_token)
+        try:
+            return await self._operations().release(expected_token)
+        except Ineligible as error:
+            prepare_native(self, error)
         return await super().do_release(expected_token)
 
     async def do_extend(self, additional_time: float, replace_ttl: bool) -> Literal[True]:
         """Change when the lock expires."""
-        if operations := self._select_operations():
-            return await operations.extend(additional_time, replace_ttl)
+        try:
+            return await self._operations().extend(additional_time, replace_ttl)
+        except Ineligible as error:
+            prepare_native(self, error)
         return await super().do_extend(additional_time, replace_ttl)
 
     async def do_reacquire(self) -> Literal[True]:
         """Let the lock expire one timeout from now."""
-        if operations := self._select_operations():
-            return await operations.reacquire()
+        try:
+            return await self._operations().reacquire()
+        except Ineligible as error:
+            prepare_native(self, error)
         return await super().do_reacquire()
 
-    def _select_operations(self) -> Operations | None:
-        """Return our methods, or else prepare those of redis-py."""
-        if uses_agent(self):
-            return Operations(self, AsyncTransport)
-        super().register_scripts()  # type: ignore[no-untyped-call]
-        return None
+    def _operations(self) -> Operations:
+        return Operations(self, AsyncTransport, getattr(self.local, "token", None))

@@ -1,0 +1,73 @@
+"""The agent's client for each server and login, and what this process has learned about it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import lru_cache, partial
+from typing import Any, NoReturn
+
+from .._locks import Locks, connect
+from .._pool import Pool
+from .._protocol import now
+from ._clients import options_of, stable_url_of, url_of
+from ._eligibility import Ineligible
+
+Provider = Callable[[], Any]
+"""The method `get_credentials` of a credential provider."""
+
+
+class Store:
+    """Serves all clients of redis-py that have the same settings."""
+
+    def __init__(self, url: str, provider: Provider | None) -> None:
+        self.url = url
+        self.has_old_agent = False
+        """Whether the agent lacks `extended_ttl_ms`, so that even a waiter needs the long TTL."""
+        self.tested_kinds: set[type] = set()
+        """The classes of clients that were seen to leave keys unchanged."""
+
+        self._provider = provider
+        self._locks: Locks | None = None
+        self._bypass_reason = ""
+        self._bypass_deadline = 0.0
+
+    def pool(self, client: Any) -> Pool:
+        """Return the connections to the agent. Raise `Ineligible` while it is bypassed."""
+        if now() < self._bypass_deadline:
+            raise Ineligible(self._bypass_reason)
+
+        if self._locks is None:
+            try:
+                url = url_of(client)
+            except NotImplementedError:
+                raise Ineligible("the credential provider lacks get_credentials()") from None
+
+            credentials = partial(_fetch_credentials, self._provider) if self._provider else None
+            # With a fallback, the locks would have other keys than those of redis-py.
+            self._locks = connect(url, fallback="none", credentials=credentials)
+        return self._locks._pool
+
+    def bypass(self, reason: str, duration: float) -> NoReturn:
+        """Use redis-py's own lock now, and for so many seconds without trying the agent."""
+        self._bypass_reason = reason
+        self._bypass_deadline = now() + duration
+        raise Ineligible(reason)
+
+
+def store_of(client: Any) -> Store:
+    """Return the store of a client. It stays the same when a provider has a new password."""
+    provider = options_of(client).get("credential_provider")
+    return _cached_store(stable_url_of(client), provider.get_credentials if provider else None)
+
+
+@lru_cache
+def _cached_store(url: str, provider: Provider | None) -> Store:
+    return Store(url, provider)
+
+
+def _fetch_credentials(provider: Provider) -> str | tuple[str, str]:
+    parts = [part.decode() if isinstance(part, bytes) else part for part in provider()]
+    password = parts[-1] or ""
+    if len(parts) > 1 and parts[0]:
+        return parts[0], password
+    return password
