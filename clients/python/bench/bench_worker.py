@@ -15,6 +15,7 @@ import redis
 import redis.asyncio
 
 import leasehold_lock
+from leasehold_lock.compat.redis import Lock
 
 Holds = list[tuple[int, int, int]]
 LockFactory = Callable[[str], Any]
@@ -43,6 +44,8 @@ def main() -> None:
 def _connect(contender: str, url: str, *, is_async: bool) -> LockFactory:
     if contender == "leasehold":
         return leasehold_lock.connect(url).lock
+    if contender == "drop-in":
+        return partial(redis.Redis.from_url(url).lock, timeout=30, lock_class=Lock)
     if is_async:
         return partial(redis.asyncio.Redis.from_url(url).lock, timeout=30)
     return partial(redis.Redis.from_url(url).lock, timeout=30)

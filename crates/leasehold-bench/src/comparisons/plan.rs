@@ -31,6 +31,7 @@ pub struct Comparison {
     pub store: Store,
     pub commits: Commits,
     pub language: Language,
+    pub ours: Contender,
     pub peers: Vec<Contender>,
     /// How long each caller holds its lock. Only the Rust and Java workers support this.
     pub hold: Duration,
@@ -76,6 +77,8 @@ pub enum Target {
 #[serde(rename_all = "kebab-case")]
 pub enum Contender {
     Leasehold,
+    /// Leasehold's replacement for the lock class of redis-py.
+    DropIn,
     /// The usual Redis lock of the worker's language.
     Library,
     PolledKey,
@@ -99,6 +102,7 @@ pub fn on_page() -> Vec<Comparison> {
         client(Language::Java, [Some(0.9), Some(2.5), Some(3.0)]),
         client(Language::Node, [Some(0.5), Some(1.2), Some(2.0)]),
         client(Language::Go, [None; 3]),
+        drop_in(),
         // Advisory locks write nothing, whereas each of our holds logs and flushes two updates.
         durable(Store::Postgres, AdvisoryLock, Some(0.5)),
         durable(Store::Mariadb, GetLock, None),
@@ -204,6 +208,20 @@ fn client(language: Language, min_ratios: [Option<f64>; 3]) -> Comparison {
     }
 }
 
+fn drop_in() -> Comparison {
+    let cases = near_and_far(&[Case::own_locks(1), Case::one_lock(4, 1)]);
+    Comparison {
+        language: Language::Python,
+        ours: Contender::DropIn,
+        ..Comparison::new(
+            "drop-in/python",
+            Store::Redis,
+            &[Contender::Library],
+            &cases,
+        )
+    }
+}
+
 /// Returns `cases`, and then each of them through the proxy.
 fn near_and_far(cases: &[Case]) -> Vec<Case> {
     let far = cases.iter().map(|case| Case {
@@ -233,6 +251,7 @@ impl Comparison {
             store,
             commits: Commits::Buffered,
             language: Language::Rust,
+            ours: Contender::Leasehold,
             peers: peers.to_vec(),
             hold: Duration::ZERO,
             shares_agent: false,
@@ -242,7 +261,7 @@ impl Comparison {
 
     /// Returns Leasehold, and then its peers.
     pub fn contenders(&self) -> Vec<Contender> {
-        [&[Contender::Leasehold], &self.peers[..]].concat()
+        [&[self.ours], &self.peers[..]].concat()
     }
 }
 
@@ -306,7 +325,7 @@ impl Contender {
     /// `library` is what the worker calls [`Contender::Library`].
     pub fn label(self, library: &str) -> &str {
         match self {
-            Contender::Leasehold => "Leasehold",
+            Contender::Leasehold | Contender::DropIn => "Leasehold",
             Contender::Library => library,
             Contender::PolledKey => "polled key",
             Contender::LuaQueue => "Lua queue",

@@ -63,6 +63,7 @@ async fn connect(
             })
             .await
         }
+        Contender::DropIn => Err("only the Python worker has a drop-in lock".into()),
         Contender::Library => Ok(Box::new(
             bare::connect(url, names, bare::POLL_INTERVAL).await?,
         )),

@@ -55,6 +55,7 @@ fn render(template: &str, all: &[Measurement]) -> String {
         ("{sale}", sale_table(&sales)),
         ("{shared}", shared_table(&named(all, "shared/"))),
         ("{clients}", client_table(&named(all, "clients/"))),
+        ("{drop_in}", client_table(&named(all, "drop-in/"))),
         ("{durable}", durable_table(&named(all, "durable/"))),
         (
             "{rounds}",
@@ -362,7 +363,7 @@ mod tests {
 
         assert!(page.contains("which is 2.0 (0.50–3.0) times"), "{page}");
         assert_eq!(page.matches(&["2.0 (0.50–3.0)"; 3].join("<br>")).count(), 7);
-        assert_eq!(page.matches("2.0 (0.50–3.0)").count(), 65);
+        assert_eq!(page.matches("2.0 (0.50–3.0)").count(), 69);
         assert!(!page.contains('{'), "{page}");
     }
 
