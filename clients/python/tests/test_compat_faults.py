@@ -196,6 +196,9 @@ def test_a_stopped_waiter_gets_a_short_ttl(
     child.says("True")
     assert server.admin.ttl("a") > (timeout or DAY) - LIMIT
 
+    child.kill()
+    eventually(lambda: not server.admin.exists("a"))
+
 
 @pytest.mark.skipif(sys.platform == "win32", reason="needs SIGSTOP")
 def test_a_stop_ends_only_a_grant_that_is_not_taken_up(server: Server, start: Start) -> None:
