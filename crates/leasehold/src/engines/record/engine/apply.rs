@@ -11,24 +11,37 @@
 //! - The lock may have a holder that keeps no record, such as a plain Redis mutex. The store then
 //!   returns that holder as the `blocker`. The queue behind such a mutex is the *foreign queue*.
 
-use super::admission::{is_in_queue, is_waiting_claim};
 use super::edits::{EditOutcome, prefers_swap};
 use super::locks::Locks;
+use super::step::{Retry, Step, StepFacts, SwapReason, next_step, retry_after_conflict};
+use super::update::Update;
 use crate::engine::{Operation, Reply, Request};
 use crate::engines::record::claims::{CachedRecord, ForeignQueue};
 use crate::engines::record::store::text;
 use crate::engines::record::store::{Change, Notification, RecordStore, Stored, Write};
 use crate::error::Error;
-use leasehold_core::table::{Outcome, Record, RecordReply, RecordRequest, Tokens};
+use leasehold_core::table::{Outcome, Record, RecordReply, Tokens};
 use leasehold_core::{
-    Blocker, ClaimId, ClaimReply, Grant, Instant, LeaseSpan, ReleaseMode, ReleaseReply, RenewReply,
-    ResourceName,
+    Blocker, ClaimId, ClaimReply, Grant, Instant, LeaseSpan, ReleaseReply, RenewReply, ResourceName,
 };
 use std::ops::ControlFlow;
 use std::time::Duration;
 
 /// Up to so many failed attempts, swaps in a batch are cheaper than a wait for an edit.
 const CONTENDED_ATTEMPTS: usize = 4;
+
+/// If an operator has revoked a claim's plain mutex, that still names the claim, but no record can
+/// replace it. So the claim counts as blocked after this many attempts.
+const MAX_TAKEOVER_ATTEMPTS: usize = 3;
+
+/// How one attempt has ended.
+enum Attempt {
+    Replied(Vec<Reply>),
+    /// It has found this newer record, and sent no swap.
+    Outdated(CachedRecord),
+    /// Its swap has failed, and returned this record.
+    Conflict(CachedRecord, SwapReason),
+}
 
 impl<S: RecordStore> Locks<S> {
     /// Applies requests for one lock in order and in one write, as many as that write has tokens
@@ -39,30 +52,22 @@ impl<S: RecordStore> Locks<S> {
         cached: Option<CachedRecord>,
         max_attempts: usize,
     ) -> Result<Vec<Reply>, Error> {
-        let name = &requests[0].resource;
+        let first = &requests[0];
         let mut cached = match cached {
             Some(cached) => cached,
             None => self.cached_or_load(requests).await?,
         };
 
-        let deadline = requests[0].deadline;
         let mut has_conflicted = false;
-        let mut must_pause = false;
+        let mut retry = Retry::AtOnce;
         for attempt in 0..max_attempts {
-            cached = self.wait_while_paused(name, cached, deadline).await?;
-            if std::mem::take(&mut must_pause) {
-                cached = self.pause_edits(name, cached, deadline).await?;
-            }
+            cached = self.prepare_attempt(first, cached, retry, attempt).await?;
 
             if let Some(blocker) = cached.stored.blocker {
                 // A claim is its own blocker when its turn in the foreign queue has come: it then
                 // holds the lock as a plain mutex. Only the first request can be such a claim,
                 // since `execute` passes each claim of that queue alone.
-                //
-                // If an operator has revoked that mutex, it still names the claim, but no record
-                // can replace it. Each write would conflict, so the claim counts as blocked after
-                // three attempts.
-                if blocker.by != Some(requests[0].claim) || attempt > 2 {
+                if blocker.by != Some(first.claim) || attempt >= MAX_TAKEOVER_ATTEMPTS {
                     return self.blocked_replies(requests, blocker).await;
                 }
                 // Continue as if the lock were free: the new record replaces the claim's mutex.
@@ -74,79 +79,114 @@ impl<S: RecordStore> Locks<S> {
                 };
             }
 
-            let before = text::read(&cached.stored)?;
-
-            // Each waiter's heartbeats compete with the holder's writes, so a slower store admits
-            // fewer waiters (see `admission`). Before turning this one away on too few samples of
-            // the round-trip time, take another with a read.
-            let is_edited = self.has_edited_queue(&before, &cached.stored);
-            if !is_edited && self.needs_sample(&before, &requests[0]) {
-                cached = self.load(name).await?;
-                continue;
-            }
-
-            let update = Update::new(before.clone(), requests, &cached, |record, request| {
-                // A waiter that has no time for another conflict gets its reply without a write.
-                let gives_up = has_conflicted && self.is_out_of_time(request);
-                self.admits(record, cached.stored.now, request, is_edited) && !gives_up
-            });
-
-            // The requests have changed nothing, so there is nothing to write.
-            if update.record == before {
-                // Zero slack means that the record came from the store during this request, so the
-                // replies are current without a write.
-                if cached.slack.is_zero() {
-                    let version = cached.stored.version;
-                    self.cache_record(name, &before, cached);
-                    return Ok(self.make_replies(update, requests, version));
-                }
-                // The cached record may be outdated.
-                cached = self.load(name).await?;
-                continue;
-            }
-
-            let mut needs_swap = false;
-            let mut lacks_connection = false;
-            if self.is_open(&cached.stored)
-                && (has_conflicted || !prefers_swap(requests, &cached.stored))
+            let record = text::read(&cached.stored)?;
+            match self
+                .attempt(requests, &record, cached, has_conflicted)
+                .await?
             {
-                match self.edit_record(requests, &before).await? {
-                    EditOutcome::Executed(replies) => return Ok(replies),
-                    EditOutcome::Rejected(current)
-                        if current.stored.version != cached.stored.version =>
-                    {
-                        cached = current;
-                        continue;
-                    }
-                    EditOutcome::NotSent => lacks_connection = true,
-                    EditOutcome::Rejected(_) | EditOutcome::Unsupported => needs_swap = true,
+                Attempt::Replied(replies) => return Ok(replies),
+                Attempt::Outdated(current) => {
+                    cached = current;
+                    retry = Retry::AtOnce;
                 }
-            }
+                Attempt::Conflict(current, reason) => {
+                    cached = current;
+                    has_conflicted = true;
 
-            cached = match self.store_update(requests, update, cached).await? {
-                ControlFlow::Break(replies) => return Ok(replies),
-                ControlFlow::Continue(current) => current,
-            };
-
-            has_conflicted = true;
-            let is_open = self.is_open(&cached.stored);
-            if is_open && attempt + 1 >= CONTENDED_ATTEMPTS {
-                self.contention
-                    .on_conflict(name, self.runtime.now(), self.rtt.estimate());
-            }
-
-            if is_open && !lacks_connection {
-                must_pause = needs_swap;
-            } else if attempt + 1 < max_attempts && self.should_back_off(requests, &before) {
-                self.runtime
-                    .sleep(self.backoff(attempt, &requests[0]))
-                    .await;
-                // A contended record has changed again in the meantime.
-                cached = self.load(name).await?;
+                    let is_open = self.is_open(&cached.stored);
+                    if is_open && attempt + 1 >= CONTENDED_ATTEMPTS {
+                        let now = self.runtime.now();
+                        self.contention
+                            .on_conflict(&first.resource, now, self.rtt.estimate());
+                    }
+                    retry = retry_after_conflict(
+                        reason,
+                        is_open,
+                        self.should_back_off(requests, &record),
+                    );
+                }
             }
         }
 
         Ok(Vec::new())
+    }
+
+    /// Waits until this client may write, and returns the record as of then.
+    async fn prepare_attempt(
+        &self,
+        request: &Request,
+        mut cached: CachedRecord,
+        retry: Retry,
+        attempt: usize,
+    ) -> Result<CachedRecord, Error> {
+        let name = &request.resource;
+        if retry == Retry::AfterBackoff {
+            self.runtime.sleep(self.backoff(attempt - 1, request)).await;
+            // A contended record has changed again in the meantime.
+            cached = self.load(name).await?;
+        }
+
+        cached = self
+            .wait_while_paused(name, cached, request.deadline)
+            .await?;
+        if retry == Retry::AfterPause {
+            cached = self.pause_edits(name, cached, request.deadline).await?;
+        }
+        Ok(cached)
+    }
+
+    /// Applies the requests to `before`, which is the parsed form of `cached`, and stores the result.
+    async fn attempt(
+        &self,
+        requests: &[Request],
+        before: &Record,
+        cached: CachedRecord,
+        has_conflicted: bool,
+    ) -> Result<Attempt, Error> {
+        let name = &requests[0].resource;
+        let version = cached.stored.version;
+
+        let is_edited = self.has_edited_queue(before, &cached.stored);
+        if !is_edited && self.needs_sample(before, &requests[0]) {
+            return Ok(Attempt::Outdated(self.load(name).await?));
+        }
+
+        let update = Update::new(before.clone(), requests, &cached, |record, request| {
+            // A waiter that has no time for another conflict gets its reply without a write.
+            let gives_up = has_conflicted && self.is_out_of_time(request);
+            self.admits(record, cached.stored.now, request, is_edited) && !gives_up
+        });
+
+        let step = next_step(StepFacts {
+            changes_record: update.record != *before,
+            is_cached: !cached.slack.is_zero(),
+            is_open: self.is_open(&cached.stored),
+            prefers_swap: prefers_swap(requests, &cached.stored),
+            has_conflicted,
+        });
+        let reason = match step {
+            Step::Read => return Ok(Attempt::Outdated(self.load(name).await?)),
+            Step::Reply => {
+                self.cache_record(name, before, cached);
+                return Ok(Attempt::Replied(
+                    self.make_replies(update, requests, version),
+                ));
+            }
+            Step::Edit => match self.edit_record(requests, before).await? {
+                EditOutcome::Executed(replies) => return Ok(Attempt::Replied(replies)),
+                EditOutcome::Rejected(current) if current.stored.version != version => {
+                    return Ok(Attempt::Outdated(current));
+                }
+                EditOutcome::Rejected(_) | EditOutcome::Unsupported => SwapReason::EditImpossible,
+                EditOutcome::NotSent => SwapReason::NoConnectionForEdit,
+            },
+            Step::Swap => SwapReason::EditNotTried,
+        };
+
+        Ok(match self.store_update(requests, update, cached).await? {
+            ControlFlow::Break(replies) => Attempt::Replied(replies),
+            ControlFlow::Continue(current) => Attempt::Conflict(current, reason),
+        })
     }
 
     /// Replaces `cached` by the updated record. Ends with the replies, or continues with the current
@@ -404,165 +444,6 @@ fn is_crowded_by_old_clients(record: &Record, text: &str) -> bool {
     record.capacity > 1
         && record.places.len() >= MIN_WAITERS
         && text::ClientLines::new(text, "").count_old_waiters(record) >= MIN_WAITERS
-}
-
-/// The result of applying requests to a record.
-#[derive(Default)]
-struct Update {
-    record: Record,
-    /// The replies to a prefix of the requests.
-    replies: Vec<RecordReply>,
-    /// The grants to other claims.
-    grants: Vec<Grant>,
-    revoked: Vec<ClaimId>,
-    /// The waiters that must repeat their request to learn when a new cooldown ends: see
-    /// [`Record::waiter_to_notify`].
-    to_retry: Vec<ClaimId>,
-    /// Claims that expect a different number of permits, each with the number in use.
-    wrong_capacity: Vec<(ClaimId, u32)>,
-    /// The claims that had a hold when they were released.
-    released_holds: Vec<ClaimId>,
-    /// True if the tokens of another write would allow more grants.
-    has_more_grants: bool,
-}
-
-impl Update {
-    /// `admits` returns whether a waiting claim may join the queue or refresh its entry.
-    fn new(
-        record: Record,
-        requests: &[Request],
-        cached: &CachedRecord,
-        admits: impl Fn(&Record, &Request) -> bool,
-    ) -> Update {
-        let now = cached.stored.now;
-        let mut tokens = Tokens::of_next_write();
-        let mut update = Update {
-            record,
-            ..Update::default()
-        };
-
-        for request in requests {
-            if tokens.is_used_up() {
-                break;
-            }
-
-            let record = &mut update.record;
-            let padded = pad_request(request, cached);
-            if is_waiting_claim(request)
-                && !admits(record, request)
-                && let Some(reply) = reply_without_write(record, now, request, &padded)
-            {
-                update.replies.push(RecordReply::Claim(reply));
-                continue;
-            }
-
-            if matches!(request.operation, Operation::Release(_))
-                && record.holds.iter().any(|hold| hold.claim == request.claim)
-            {
-                update.released_holds.push(request.claim);
-            }
-
-            let Outcome {
-                reply,
-                grants,
-                revoked,
-            } = record.execute(now, &padded, &mut tokens);
-
-            if matches!(request.operation, Operation::Claim(options) if options.first) {
-                let capacity = record.other_capacity(request.want);
-                update
-                    .wrong_capacity
-                    .extend(capacity.map(|capacity| (request.claim, capacity)));
-            }
-
-            update
-                .to_retry
-                .extend(record.waiter_to_notify(padded.operation));
-            update.replies.push(reply);
-            update.grants.extend(grants);
-            update.revoked.extend(revoked);
-        }
-
-        // This write has no tokens left. Check on a copy whether another write could grant more.
-        if tokens.is_used_up() {
-            let mut rest = update.record.clone();
-            update.has_more_grants = !rest.settle(now, &mut Tokens::of_next_write()).is_empty();
-        }
-
-        update.move_grants_to_replies(requests);
-        update
-    }
-
-    /// A claim that is about to get a reply needs no notification of its grant.
-    fn move_grants_to_replies(&mut self, requests: &[Request]) {
-        let replies = &mut self.replies;
-        self.grants.retain(|grant| {
-            let last = requests
-                .iter()
-                .rposition(|request| request.claim == grant.claim);
-            match last.and_then(|index| replies.get_mut(index)) {
-                Some(RecordReply::Claim(reply @ ClaimReply::Queued(_))) => {
-                    *reply = ClaimReply::Granted(*grant);
-                    false
-                }
-                _ => true,
-            }
-        });
-    }
-}
-
-/// The store's clock may be ahead of the cached time by up to `slack`. So that nothing expires
-/// early, the lease (`ttl`), the queue entry (`place_life`) and the cooldown (`keep`) are extended
-/// by that much.
-fn pad_request(request: &Request, cached: &CachedRecord) -> RecordRequest {
-    let Request {
-        claim,
-        want,
-        mut terms,
-        mut operation,
-        ..
-    } = *request;
-
-    let slack = cached.slack;
-    terms.ttl += slack;
-    terms.place_life += slack;
-    if let Operation::Release(ReleaseMode::Own { keep }) = &mut operation
-        && !keep.is_zero()
-    {
-        *keep += slack;
-    }
-
-    RecordRequest {
-        claim,
-        want,
-        terms,
-        operation,
-    }
-}
-
-/// Replies to a waiting claim that may not join the queue or refresh its entry, by trying its
-/// request on a copy of the record. `None` if the claim need not wait.
-fn reply_without_write(
-    record: &Record,
-    now: Instant,
-    request: &Request,
-    padded: &RecordRequest,
-) -> Option<ClaimReply> {
-    let outcome = record
-        .clone()
-        .execute(now, padded, &mut Tokens::of_next_write());
-    let RecordReply::Claim(ClaimReply::Queued(blocker)) = outcome.reply else {
-        return None;
-    };
-
-    // `Busy` tells a claim that it has no queue entry. A claim that still has one must get
-    // `Queued`, or it would not remove that entry when it is cancelled.
-    let is_queued = is_in_queue(record, now, request);
-    Some(if is_queued {
-        ClaimReply::Queued(blocker)
-    } else {
-        ClaimReply::Busy(blocker)
-    })
 }
 
 /// Converts a reply, and resolves its tokens against `base`, the version of the write.

@@ -26,8 +26,10 @@ mod locks;
 mod pauses;
 mod poller;
 mod rtt;
+mod step;
 mod sweep;
 mod sweep_pace;
+mod update;
 mod write_path;
 
 pub(crate) use durable::lost_before_durable;

@@ -1,0 +1,166 @@
+//! Applies requests to a copy of a record by the core's rules, without I/O.
+
+use super::admission::{is_in_queue, is_waiting_claim};
+use crate::engine::{Operation, Request};
+use crate::engines::record::claims::CachedRecord;
+use leasehold_core::table::{Outcome, Record, RecordReply, RecordRequest, Tokens};
+use leasehold_core::{ClaimId, ClaimReply, Grant, Instant, ReleaseMode};
+
+/// The result of applying requests to a record.
+#[derive(Default)]
+pub(super) struct Update {
+    pub(super) record: Record,
+    /// The replies to a prefix of the requests.
+    pub(super) replies: Vec<RecordReply>,
+    /// The grants to other claims.
+    pub(super) grants: Vec<Grant>,
+    pub(super) revoked: Vec<ClaimId>,
+    /// The waiters that must repeat their request to learn when a new cooldown ends: see
+    /// [`Record::waiter_to_notify`].
+    pub(super) to_retry: Vec<ClaimId>,
+    /// Claims that expect a different number of permits, each with the number in use.
+    pub(super) wrong_capacity: Vec<(ClaimId, u32)>,
+    /// The claims that had a hold when they were released.
+    pub(super) released_holds: Vec<ClaimId>,
+    /// True if the tokens of another write would allow more grants.
+    pub(super) has_more_grants: bool,
+}
+
+impl Update {
+    /// `admits` returns whether a waiting claim may join the queue or refresh its entry.
+    pub(super) fn new(
+        record: Record,
+        requests: &[Request],
+        cached: &CachedRecord,
+        admits: impl Fn(&Record, &Request) -> bool,
+    ) -> Update {
+        let now = cached.stored.now;
+        let mut tokens = Tokens::of_next_write();
+        let mut update = Update {
+            record,
+            ..Update::default()
+        };
+
+        for request in requests {
+            if tokens.is_used_up() {
+                break;
+            }
+
+            let record = &mut update.record;
+            let padded = pad_request(request, cached);
+            if is_waiting_claim(request)
+                && !admits(record, request)
+                && let Some(reply) = reply_without_write(record, now, request, &padded)
+            {
+                update.replies.push(RecordReply::Claim(reply));
+                continue;
+            }
+
+            if matches!(request.operation, Operation::Release(_))
+                && record.holds.iter().any(|hold| hold.claim == request.claim)
+            {
+                update.released_holds.push(request.claim);
+            }
+
+            let Outcome {
+                reply,
+                grants,
+                revoked,
+            } = record.execute(now, &padded, &mut tokens);
+
+            if matches!(request.operation, Operation::Claim(options) if options.first) {
+                let capacity = record.other_capacity(request.want);
+                update
+                    .wrong_capacity
+                    .extend(capacity.map(|capacity| (request.claim, capacity)));
+            }
+
+            update
+                .to_retry
+                .extend(record.waiter_to_notify(padded.operation));
+            update.replies.push(reply);
+            update.grants.extend(grants);
+            update.revoked.extend(revoked);
+        }
+
+        // This write has no tokens left. Check on a copy whether another write could grant more.
+        if tokens.is_used_up() {
+            let mut rest = update.record.clone();
+            update.has_more_grants = !rest.settle(now, &mut Tokens::of_next_write()).is_empty();
+        }
+
+        update.move_grants_to_replies(requests);
+        update
+    }
+
+    /// A claim that is about to get a reply needs no notification of its grant.
+    fn move_grants_to_replies(&mut self, requests: &[Request]) {
+        let replies = &mut self.replies;
+        self.grants.retain(|grant| {
+            let last = requests
+                .iter()
+                .rposition(|request| request.claim == grant.claim);
+            match last.and_then(|index| replies.get_mut(index)) {
+                Some(RecordReply::Claim(reply @ ClaimReply::Queued(_))) => {
+                    *reply = ClaimReply::Granted(*grant);
+                    false
+                }
+                _ => true,
+            }
+        });
+    }
+}
+
+/// The store's clock may be ahead of the cached time by up to `slack`. So that nothing expires
+/// early, the lease (`ttl`), the queue entry (`place_life`) and the cooldown (`keep`) are extended
+/// by that much.
+fn pad_request(request: &Request, cached: &CachedRecord) -> RecordRequest {
+    let Request {
+        claim,
+        want,
+        mut terms,
+        mut operation,
+        ..
+    } = *request;
+
+    let slack = cached.slack;
+    terms.ttl += slack;
+    terms.place_life += slack;
+    if let Operation::Release(ReleaseMode::Own { keep }) = &mut operation
+        && !keep.is_zero()
+    {
+        *keep += slack;
+    }
+
+    RecordRequest {
+        claim,
+        want,
+        terms,
+        operation,
+    }
+}
+
+/// Replies to a waiting claim that may not join the queue or refresh its entry, by trying its
+/// request on a copy of the record. `None` if the claim need not wait.
+fn reply_without_write(
+    record: &Record,
+    now: Instant,
+    request: &Request,
+    padded: &RecordRequest,
+) -> Option<ClaimReply> {
+    let outcome = record
+        .clone()
+        .execute(now, padded, &mut Tokens::of_next_write());
+    let RecordReply::Claim(ClaimReply::Queued(blocker)) = outcome.reply else {
+        return None;
+    };
+
+    // `Busy` tells a claim that it has no queue entry. A claim that still has one must get
+    // `Queued`, or it would not remove that entry when it is cancelled.
+    let is_queued = is_in_queue(record, now, request);
+    Some(if is_queued {
+        ClaimReply::Queued(blocker)
+    } else {
+        ClaimReply::Busy(blocker)
+    })
+}
