@@ -51,7 +51,8 @@ pub fn of_rust_group(name: &str) -> Needs {
         "registry" | "script_replies" | "agent_tickets" | "compatibility" | "metrics_file"
         | "run" => &[&[Redis]],
         "common_mistakes" | "host_limits" => &[&[Redis, UserNamespaces]],
-        "entrypoint" | "time_namespaces" => &[&[UserNamespaces]],
+        "entrypoint" => &[&[UserNamespaces, Python]],
+        "time_namespaces" => &[&[UserNamespaces]],
         "redis" => &[&[Redis, Lua]],
         "page" => &[&[Redis, Chromium, Nginx]],
 

@@ -48,6 +48,13 @@ impl ProcessEntry {
         (current.started_at == self.started_at && !current.is_zombie).then_some(current)
     }
 
+    /// Reads the file name of its program. Unlike `name`, this is the interpreter for a script.
+    pub fn program(&self) -> String {
+        let command_line = read_file(self.pid, "cmdline");
+        let path = command_line.split('\0').next().unwrap_or_default();
+        path.rsplit('/').next().unwrap_or_default().to_owned()
+    }
+
     /// Reads its first argument.
     pub fn subcommand(&self) -> String {
         let command_line = read_file(self.pid, "cmdline");

@@ -354,6 +354,30 @@ fn dead_programs_lock_is_kept_until_its_daemon_exits() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs Python")]
+fn lock_is_kept_for_a_daemon_below_any_subreaper() {
+    Tool::Python.require();
+    let dir = TestDir::new();
+    let holder = format!("({STUBBORN_PROCESS}); {HOLD_THROUGH_AGENT} : >up; exec sleep 300");
+    fs::write(dir.path("holder"), holder).unwrap();
+    let script = r#"echo $$ >subreaper; exec python3 -c '
+import ctypes, subprocess
+PR_SET_CHILD_SUBREAPER = 36
+assert ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0
+subprocess.run(["sh", "holder"])'"#;
+    let mut init = dir.start_command("init", entrypoint_with(&dir, &LONG_GRACE, script));
+    wait_for_file(&dir.path("up"));
+
+    send_signal(read_pid(&dir, "subreaper"), "KILL");
+    std::thread::sleep(Duration::from_secs(3));
+    let was_free = is_free(&dir);
+    send_signal(read_pid(&dir, "leftover"), "KILL");
+
+    assert_eq!(init.wait().code(), Some(137));
+    assert!(!was_free && is_free(&dir));
+}
+
+#[test]
 fn dead_workers_lock_is_freed_while_the_command_runs() {
     let dir = TestDir::new();
 

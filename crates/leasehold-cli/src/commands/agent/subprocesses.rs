@@ -7,7 +7,6 @@
 //! So each such orphan counts, unless it is older than the client, or was seen below a parent that
 //! has nothing to do with the client.
 
-use crate::keeper;
 use crate::os::procfs::{self, ProcessEntry};
 use crate::os::{EXITING_ENTRYPOINT_NAME, now};
 use std::cell::RefCell;
@@ -21,13 +20,15 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Programs that adopt orphans. `/proc` does not show whether a process does that.
-const SUBREAPER_NAMES: [&str; 5] = ["tini", "docker-init", "podman-init", "catatonit", "systemd"];
+/// Programs that never ask to adopt orphans. Any other may, and `/proc` does not show that.
+const SHELLS: [&str; 6] = ["sh", "ash", "bash", "dash", "ksh", "zsh"];
 
 /// A client's place below an entrypoint.
 pub struct Subprocesses {
     client: ProcessEntry,
     entrypoint: ProcessEntry,
+    /// The IDs of the processes above the client. Only they can adopt its orphans.
+    ancestors: Vec<i32>,
     /// The live processes by their IDs.
     sightings: RefCell<BTreeMap<i32, Sighting>>,
 }
@@ -45,13 +46,17 @@ impl Subprocesses {
         let parent_of = |process: &ProcessEntry| ProcessEntry::read(process.parent);
 
         // Process 1 is no ancestor of a command of `docker exec`, but adopts its orphans.
-        let entrypoint = std::iter::successors(parent_of(&client), parent_of)
+        let ancestors: Vec<ProcessEntry> = std::iter::successors(parent_of(&client), parent_of)
             .chain(ProcessEntry::read(1))
+            .collect();
+        let entrypoint = ancestors
+            .iter()
             .find(|process| process.subcommand() == "entrypoint")?;
 
         let subprocesses = Subprocesses {
             client,
-            entrypoint,
+            entrypoint: entrypoint.clone(),
+            ancestors: ancestors.iter().map(|process| process.pid).collect(),
             sightings: RefCell::default(),
         };
         subprocesses.observe();
@@ -92,7 +97,7 @@ impl Subprocesses {
         if self.is_younger(&parent) {
             return self.is_unrelated(&parent);
         }
-        !may_have_adopted(&parent, process)
+        !self.ancestors.contains(&parent.pid) || !may_have_adopted(&parent, process)
     }
 
     /// Returns once none is left, or it is clear that the entrypoint will not terminate them.
@@ -141,11 +146,6 @@ fn start_order(process: &ProcessEntry) -> (u64, i32) {
 
 /// True if `child` may be a helper that the client has daemonized, and that `parent` never started.
 fn may_have_adopted(parent: &ProcessEntry, child: &ProcessEntry) -> bool {
-    let is_subreaper = SUBREAPER_NAMES
-        .iter()
-        .any(|name| parent.name.starts_with(name))
-        || ["entrypoint", keeper::SUBCOMMAND].contains(&parent.subcommand().as_str());
-
-    // Below an unknown subreaper, a daemon still stands out by its own session.
-    is_subreaper || child.session != parent.session
+    // A shell can inherit the role through `exec`. A daemon then still stands out by its session.
+    !SHELLS.contains(&parent.program().as_str()) || child.session != parent.session
 }
