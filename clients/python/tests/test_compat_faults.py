@@ -258,6 +258,51 @@ def test_an_outage_may_outlast_the_initial_ttl(
         assert not kept.locked()
 
 
+def test_listeners_see_only_real_losses_after_an_outage(
+    app: Application, server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    outcomes = {}
+
+    class Recorder(leasehold_lock.LockListener):
+        def on_ended(self, attempt: leasehold_lock.Attempt) -> None:
+            outcomes[attempt.names[0]] = (attempt.outcome, attempt.reason)
+
+    monkeypatch.setattr(_waiter, "_INITIAL_TTL", SHORT_TTL)
+    kept = app.lock("kept")
+    deleted = app.lock("deleted")
+    recorder = Recorder()
+    leasehold_lock.add_listener(recorder)
+    try:
+        assert app.call(kept.acquire)
+        assert app.call(deleted.acquire)
+    finally:
+        leasehold_lock.remove_listener(recorder)
+
+    server.admin.client_pause(round((SHORT_TTL + 0.5) * 1000), all=False)
+    time.sleep(SHORT_TTL + 0.5)
+    server.admin.delete("deleted")
+    app.call(kept.release)
+    with pytest.raises(LockNotOwnedError):
+        app.call(deleted.release)
+
+    eventually(lambda: len(outcomes) == 2)
+    assert outcomes == {"kept": ("released", ""), "deleted": ("lost", "store")}
+
+
+def test_a_long_awaited_lock_is_extended_after_an_outage(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_waiter, "_INITIAL_TTL", SHORT_TTL)
+    monkeypatch.setattr(_waiter, "_MAX_WAITER_TTL", SHORT_TTL)
+    server.admin.set("a", "rival", px=round(2 * SHORT_TTL * 1000))
+
+    with Lock(server.admin, "a", timeout=3 * SHORT_TTL) as lock:
+        server.admin.client_pause(round((SHORT_TTL + 0.5) * 1000), all=False)
+        time.sleep(SHORT_TTL + 0.5)
+
+        assert lock.extend(LIMIT)
+
+
 def test_an_older_agent_gets_the_long_ttl_at_once(
     app: Application, server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:

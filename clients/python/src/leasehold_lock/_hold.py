@@ -69,6 +69,8 @@ class Hold(Lease):
     """Sends the events of this hold to the `LockListener`s, if there are any."""
     logs_loss = can_free = True
     """Whether to log a loss, and whether a new agent may free the lock if this one dies."""
+    outlasts_lease = False
+    """Whether the lock may still be held after its lease, so that an expiry ends no report."""
     _options: tuple[OnLost, ...] = ()
     """The callbacks from the option `on_lost` that are registered already."""
 
@@ -313,8 +315,12 @@ class Hold(Lease):
             if self.is_logged and self.state is not LOST:
                 log.debug("released the lock %r", self.name)
 
-        if self.report:
+        if self.report and not self.is_outcome_unknown():
             self.report.end(self.ending, self.reason)
+
+    def is_outcome_unknown(self) -> bool:
+        """Return whether only the lease has expired, while the store may still have the lock."""
+        return self.outlasts_lease and self.reason == "expired"
 
     def watch(self) -> None:
         """Report a loss from now on, without a check by the user."""
@@ -358,7 +364,7 @@ class Hold(Lease):
             listener()
         if should_log:
             log.warning("lost the lock %r (%s): %s", self.name, self.reason, self.why)
-        if self.report:
+        if self.report and not self.is_outcome_unknown():
             self.report.end(self.ending, self.reason)
 
     def _start_callback(self, callback: OnLost) -> None:

@@ -77,9 +77,18 @@ class Grant:
 
     def announce_ttl(self, ttl: float) -> Call:
         """Tell the agent that the key now lasts for so many seconds, beyond its own lease."""
-        connection = self.hold.connection
-        fields = encode({"hold": self.hold.id, "extended_ttl_ms": round(ttl * 1000)})
-        return connection.send(Call(connection, RESPONSE_TIMEOUT, self.hold), "check", fields)
+        hold = self.hold
+        fields = {"hold": hold.id, "extended_ttl_ms": round(ttl * 1000)}
+
+        # The short lease does not show when the agent enforces the timeout, which `extend` must
+        # know after an outage. So the timeout restarts here, as the key's expiry does.
+        if hold.max_hold < math.inf:
+            fields["max_hold_ms"] = math.ceil(hold.max_hold * 1000)
+            hold.reset_max_hold(hold.max_hold, now())
+            self._earliest_end = hold.ends()
+
+        call = Call(hold.connection, RESPONSE_TIMEOUT, hold)
+        return hold.connection.send(call, "check", encode(fields))
 
     async def discard(self, transport: Transport) -> bool:
         """Release a grant that the application never got. Return whether the agent had the key."""
@@ -106,10 +115,15 @@ class Grant:
         if self.hold.reason not in ("expired", "agent", "revoked"):
             self.forget()
 
-    def forget(self) -> None:
+    def forget(self, *, was_owned: bool = False) -> None:
         """End the grant without waiting. If Redis is down, the agent deletes the key later."""
-        self.hold.abandon()
+        hold = self.hold
+        hold.abandon()
         _grants.pop(self.value, None)
+
+        if hold.report and hold.is_outcome_unknown() and hold.connection.is_ours():
+            loss = "max_hold" if now() >= hold.ends() else "store"
+            hold.report.end(hold.ending, "" if was_owned else loss)
 
     def mark_deleted(self) -> None:
         """End a grant whose key is gone. The agent then grants the lock to the next waiter."""
@@ -147,13 +161,13 @@ class Grant:
 
             is_deleted = await transport.evaluate(scripts.DELETE, self.value)
             if is_brief and self.hold.state is LOST and self.hold.reason != "agent":
-                return was_owned and is_deleted
+                was_owned = was_owned and is_deleted
             return was_owned
         except BaseException:
             self._can_retry_release = was_owned
             raise
         finally:
-            self.forget()
+            self.forget(was_owned=was_owned)
 
     def _is_release_confirmed(self) -> bool:
         call = self.hold.ending

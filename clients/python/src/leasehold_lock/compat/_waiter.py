@@ -200,6 +200,7 @@ class Waiter:
                     raise Ineligible(_CHANGES_KEYS)
                 return False
 
+            hold.outlasts_lease = starts_short
             self._lock.local.token = grant.register(self._store.url)
             return True
         except BaseException:
