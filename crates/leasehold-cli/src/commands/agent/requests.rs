@@ -105,6 +105,8 @@ pub struct AcquireRequest {
     pub fsync: bool,
     /// Shown by `leasehold list` instead of the client's label.
     pub label: Option<String>,
+    /// False to wait in the store's queue with a claim that no other request shares.
+    pub local_queue: Option<bool>,
     /// Copied from the `resume`, if this request was built from its ticket. No `acquire` can set
     /// it.
     #[serde(skip)]
@@ -303,18 +305,18 @@ enum AgentVerb {
     Credentials,
 }
 
-/// The fields of `acquire`. Version 1 lacks the last one.
+/// The fields of `acquire`. Version 1 lacks the last two.
 #[rustfmt::skip]
-const ACQUIRE_FIELDS: [&str; 13] = [
+const ACQUIRE_FIELDS: [&str; 14] = [
     "name", "names", "permits", "shared", "ttl_ms", "wait_ms", "max_hold_ms", "min_hold_ms",
-    "lock_delay_ms", "silence_ms", "replicas", "fsync", "label",
+    "lock_delay_ms", "silence_ms", "replicas", "fsync", "label", "local_queue",
 ];
 
 impl AgentVerb {
     /// Returns the fields that a request may have besides `id` and `do`; `None` allows any.
     fn allowed_fields(self, version: u64) -> Option<&'static [&'static str]> {
         Some(match (self, version) {
-            (AgentVerb::Acquire, 1) => &ACQUIRE_FIELDS[..ACQUIRE_FIELDS.len() - 1],
+            (AgentVerb::Acquire, 1) => &ACQUIRE_FIELDS[..ACQUIRE_FIELDS.len() - 2],
             (AgentVerb::Hello, _) | (_, 1) => return None,
             (AgentVerb::Acquire, _) => &ACQUIRE_FIELDS,
             (AgentVerb::Check, _) => &[
@@ -507,11 +509,7 @@ impl AcquireRequest {
     /// A mutex's hand-off in the local queue bypasses the store, and so its cooldown. After a loss,
     /// `lock_delay` must also apply to this client's own waiters, so it disables that queue.
     fn uses_local_queue(&self) -> bool {
-        let is_mutex = matches!(
-            self.options().share,
-            Share::Mutex | Share::Permits(Permits { capacity: 1, .. })
-        );
-        !is_mutex || self.lock_delay_ms == 0
+        self.local_queue.unwrap_or(true) && self.lock_delay_ms == 0
     }
 
     fn lock(&self, client: &Client, name: &str) -> Result<Lock, Error> {
@@ -543,24 +541,6 @@ mod tests {
             (req.wait_ms, req.permits, req.lock_delay_ms),
             (None, None, 0)
         );
-    }
-
-    #[test]
-    fn lock_delay_disables_only_the_local_queue_of_a_mutex() {
-        for (kind, expected) in [
-            ("", false),
-            (r#","permits":[1,1]"#, false),
-            (r#","permits":[1,2]"#, true),
-            (r#","shared":false"#, true),
-        ] {
-            let line = format!(r#"{{"id":2,"do":"acquire","name":"a","lock_delay_ms":1{kind}}}"#);
-            let (_, AgentRequest::Acquire(request)) = parse(line.as_bytes(), VERSION).unwrap()
-            else {
-                panic!()
-            };
-
-            assert_eq!(request.uses_local_queue(), expected, "{kind}");
-        }
     }
 
     #[test]
