@@ -44,6 +44,9 @@ final class Acquisition {
   /** How Redlock names its limit when it rejects a TTL. */
   private static final String TTL_LIMIT = "is longer than ([0-9.]+)(m?s)\\b.*max_ttl";
 
+  /** How an agent of 0.7.0 or older rejects the request of a fair lock. */
+  private static final String UNKNOWN_LOCAL_QUEUE = "unknown field `local_queue`";
+
   private final Client client;
   private final List<String> names;
   private final String name;
@@ -77,6 +80,7 @@ final class Acquisition {
    */
   private long impliedTtl;
 
+  private boolean usesLocalQueue;
   private boolean isNonBlockingRetry;
   private long reconnectDelay = 25 * Clock.MILLISECOND;
 
@@ -92,6 +96,7 @@ final class Acquisition {
     this.options = options;
     this.deadline = Clock.after(began, options.timeoutNanos());
     this.impliedTtl = withinLimit(options.impliedTtl());
+    this.usesLocalQueue = options.usesLocalQueue();
   }
 
   /** Continues a wait whose grant was lost while a listener blocked, as a new attempt. */
@@ -103,6 +108,7 @@ final class Acquisition {
     this.options = earlier.options;
     this.deadline = earlier.deadline;
     this.impliedTtl = earlier.impliedTtl;
+    this.usesLocalQueue = earlier.usesLocalQueue;
     this.staleGrants = earlier.staleGrants;
   }
 
@@ -291,7 +297,7 @@ final class Acquisition {
       current = hold;
 
       long sent = Clock.now();
-      String attempt = Protocol.attempt(request, impliedTtl, timeoutAt(sent));
+      String attempt = Protocol.attempt(request, impliedTtl, timeoutAt(sent), usesLocalQueue);
       hold.request(attempt, deadline, response -> onResponse(connection, hold, sent, response));
     } catch (IllegalStateException closed) {
       result.completeExceptionally(closed);
@@ -379,7 +385,9 @@ final class Acquisition {
     long timeout = options.timeoutNanos();
     boolean isShort = timeout > 0 && timeout < SHORT_TIMEOUT;
 
-    if (error instanceof InvalidRequestException && shortenTtl(error)) {
+    if (!usesLocalQueue && response.text("message", "").contains(UNKNOWN_LOCAL_QUEUE)) {
+      retryWithLocalQueue();
+    } else if (error instanceof InvalidRequestException && shortenTtl(error)) {
       attempt();
     } else if (!(error instanceof UnavailableException)) {
       result.completeExceptionally(error);
@@ -394,6 +402,18 @@ final class Acquisition {
     } else {
       result.completeExceptionally(error);
     }
+  }
+
+  /** The lock excludes others just as well with the local queue. Only its order is weaker. */
+  private void retryWithLocalQueue() {
+    if (client.hasWarnedOfUnfairAgent.compareAndSet(false, true)) {
+      client.background.warn(
+          "getFairLock keeps the order between clients only with an agent newer than 0.7.0;"
+              + " upgrade the agent");
+    }
+
+    usesLocalQueue = true;
+    attempt();
   }
 
   /**

@@ -8,8 +8,8 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Lock;
 
 /**
- * A re-entrant, fair, distributed lock that belongs to the thread that locked it. Its methods have
- * the names of Redisson's {@code RLock}.
+ * A re-entrant, distributed lock that belongs to the thread that locked it. Its methods have the
+ * names of Redisson's {@code RLock}.
  *
  * <p>As in Redisson, a <em>lease</em> is a limit on the whole hold. Without a lease, the lock is
  * renewed until it is unlocked. With a lease, it expires. A lease of zero or less means none.

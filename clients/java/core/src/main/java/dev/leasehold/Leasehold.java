@@ -109,9 +109,12 @@ public final class Leasehold implements AutoCloseable {
     return new SingleLock(client, Objects.requireNonNull(name), Side.MUTEX, options);
   }
 
-  /** Does what {@link #getLock(String)} does: every lock is fair. */
+  /**
+   * Returns the lock of {@link #getLock(String)}, but its waiters are served in arrival order
+   * across all clients. Each hand-off goes through the store, so a contended lock is slower.
+   */
   public LeaseLock getFairLock(String name) {
-    return getLock(name);
+    return getLock(name, LockOptions.defaults().withoutLocalQueue());
   }
 
   /** Returns a re-entrant read-write lock. */

@@ -44,6 +44,7 @@ public final class LockOptions {
     int replicas;
     boolean fsync;
     boolean interrupts;
+    boolean usesLocalQueue = true;
     Kind kind = Kind.MUTEX;
     int permits;
     int capacity;
@@ -368,6 +369,15 @@ public final class LockOptions {
 
   long lockDelayNanos() {
     return values.lockDelay;
+  }
+
+  /** Gives each waiter a claim of its own, so that it cannot overtake those of other clients. */
+  LockOptions withoutLocalQueue() {
+    return with(copy -> copy.usesLocalQueue = false);
+  }
+
+  boolean usesLocalQueue() {
+    return values.usesLocalQueue;
   }
 
   /** Rejects options that choose a kind of lock, for a method that chooses its own. */

@@ -64,9 +64,10 @@ final class Protocol {
   }
 
   /** Adds to an {@link #acquire} what changes between attempts. A timeout of 0 does not wait. */
-  static String attempt(String acquire, long impliedTtl, long timeout) {
+  static String attempt(String acquire, long impliedTtl, long timeout, boolean usesLocalQueue) {
     String wait = timeout == Clock.NEVER ? "" : ",\"wait_ms\":" + Clock.millis(timeout);
-    return acquire + duration("ttl_ms", impliedTtl) + wait;
+    String queue = usesLocalQueue ? "" : ",\"local_queue\":false";
+    return acquire + duration("ttl_ms", impliedTtl) + wait + queue;
   }
 
   static String resume(String ticket, ResumeOptions options) {

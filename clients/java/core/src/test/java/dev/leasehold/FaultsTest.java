@@ -61,6 +61,21 @@ class FaultsTest extends Fixture {
   }
 
   @Test
+  void aFairLockWorksWithAnOlderAgent() throws Exception {
+    // In version 1 of the protocol, the agent rejects `local_queue` as 0.7.0 does.
+    Leasehold locks =
+        scriptedClient(
+            """
+            { read -r hello; echo "$hello" | sed 's/"version":2/"version":1/'; cat; } | '%s' "$@"
+            """
+                .formatted(PROGRAM));
+
+    locks.getFairLock(name).lock();
+
+    assertThat(client().getLock(name).tryLock()).isFalse();
+  }
+
+  @Test
   void aKilledAgentLosesItsHoldsAndItsWaitersMoveToANewOne() throws Exception {
     Leasehold locks = tracedClient();
     Hold hold = locks.acquire(name + "held");

@@ -10,6 +10,7 @@ import static org.assertj.core.api.Assertions.catchThrowable;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Future;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
@@ -39,6 +40,46 @@ class LeaseLockTest extends Fixture {
     assertThat(remote.remainTimeToLive()).isEqualTo(-2);
     remote.lock();
     assertThat(remote.getToken()).isGreaterThan(token);
+  }
+
+  @Test
+  void aFairLockServesTwoClientsInArrivalOrder() throws Exception {
+    List<Leasehold> clients = List.of(client(), client());
+    LeaseLock first = clients.get(1).getFairLock(name);
+    List<Integer> served = new CopyOnWriteArrayList<>();
+    List<Future<?>> waiters = new ArrayList<>();
+    first.lock();
+
+    for (int i = 0; i < 6; i++) {
+      int arrival = i;
+      LeaseLock lock = clients.get(i % 2).getFairLock(name);
+      waiters.add(
+          spawn(
+              () -> {
+                lock.lock();
+                served.add(arrival);
+                lock.unlock();
+                return null;
+              }));
+      untilWaiters(clients.get(0), i + 1);
+    }
+    first.unlock();
+    for (Future<?> waiter : waiters) {
+      result(waiter);
+    }
+
+    assertThat(served).containsExactly(0, 1, 2, 3, 4, 5);
+  }
+
+  @Test
+  void aFairLockIsReenteredThroughGetLock() throws Exception {
+    Leasehold locks = client();
+
+    locks.getFairLock(name).lock();
+
+    assertThat(locks.getLock(name).tryLock()).isTrue();
+    assertThat(locks.getFairLock(name).getHoldCount()).isEqualTo(2);
+    assertThat(onOtherThread(() -> locks.getLock(name).tryLock())).isFalse();
   }
 
   @Test
