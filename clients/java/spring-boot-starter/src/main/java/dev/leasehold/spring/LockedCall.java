@@ -109,9 +109,12 @@ final class LockedCall {
 
     List<LeaseLock> members =
         missing.stream().map(name -> locks.getLock(name, method.options)).toList();
-    // Report a caller's transaction whose snapshot may be older than the lock.
+    // Report a caller's transaction or JPA session whose data may be older than the lock.
     if (!method.isFenced && !members.stream().allMatch(LeaseLock::isHeldByCurrentThread)) {
       joined.check(call, findings);
+    }
+    if (method.isFenced && !missing.isEmpty()) {
+      TestTransactions.noteCaller(call);
     }
 
     // A future outlives this thread's call, so it needs a hold of its own, which is not re-entrant.

@@ -106,6 +106,11 @@ final class LockedTransaction implements TransactionSynchronization {
               + " A Spring Data repository begins its own too late, so fence the service that calls it");
     }
 
+    if (TestTransactions.isCurrent()) {
+      skipFenceInTest(call, findings);
+      return;
+    }
+
     LockedTransaction current = CURRENT.get();
     LockedTransaction transaction = current != null && current.isInUse() ? current : null;
     if (TransactionSynchronizationManager.isCurrentTransactionReadOnly()) {
@@ -117,10 +122,26 @@ final class LockedTransaction implements TransactionSynchronization {
       return;
     }
     if (transaction == null || !HoldGroup.missing(names, transaction.holds).isEmpty()) {
-      throw rejectJoined(method, transaction);
+      throw rejectJoined(method, transaction, describeCaller());
     }
 
     transaction.addFences(call, hold, findings);
+  }
+
+  /**
+   * A test's transaction begins before any lock, so no fence can protect it. The statement would
+   * also keep the row locked until the test ends, and block the test's other transactions.
+   */
+  private static void skipFenceInTest(MethodInvocation call, Findings findings) {
+    Optional<String> caller = TestTransactions.transactionalCaller(call);
+    if (caller.isPresent()) {
+      throw rejectJoined(call.getMethod(), null, "its caller " + caller.get());
+    }
+
+    findings.advise(
+        "in the transaction of a @Transactional test, fence = true only takes the lock: it rejects"
+            + " no stale holder, refreshes no JPA entity, and does not check that the method begins"
+            + " a read-write transaction. To cover these, add a test without @Transactional");
   }
 
   private static IllegalStateException rejectReadOnly(
@@ -136,7 +157,7 @@ final class LockedTransaction implements TransactionSynchronization {
   }
 
   private static IllegalStateException rejectJoined(
-      Method method, @Nullable LockedTransaction transaction) {
+      Method method, @Nullable LockedTransaction transaction, String caller) {
     boolean isCallerFenced = transaction != null && !transaction.rows.isEmpty();
     String remedy =
         isCallerFenced
@@ -148,7 +169,7 @@ final class LockedTransaction implements TransactionSynchronization {
     return cannotFence(
         method,
         "an open transaction that began under its lock, but it has joined that of %s: %s"
-            .formatted(describeCaller(), remedy));
+            .formatted(caller, remedy));
   }
 
   /** Spring names a declared transaction after its method. */

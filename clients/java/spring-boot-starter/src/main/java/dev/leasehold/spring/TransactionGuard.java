@@ -54,6 +54,10 @@ final class TransactionGuard implements BeanPostProcessor {
 
     @Override
     public void afterBegin(TransactionExecution transaction, @Nullable Throwable failure) {
+      if (failure == null && transaction.isNewTransaction()) {
+        TestTransactions.noteBegin();
+      }
+
       List<Hold> holds = CurrentLock.holds();
       if (failure != null || holds.isEmpty() || !isActive()) {
         return;

@@ -1,0 +1,151 @@
+package shop;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import dev.leasehold.LockLostException;
+import jakarta.persistence.EntityManager;
+import jakarta.persistence.EntityManagerFactory;
+import java.util.List;
+import java.util.concurrent.FutureTask;
+import javax.sql.DataSource;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.TestInfo;
+import org.junit.jupiter.api.Timeout;
+import org.springframework.context.ApplicationContext;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.orm.jpa.SharedEntityManagerCreator;
+import org.springframework.test.context.ContextConfiguration;
+import org.springframework.test.context.ContextConfigurationAttributes;
+import org.springframework.test.context.MergedContextConfiguration;
+import org.springframework.test.context.SmartContextLoader;
+import org.springframework.test.context.TestContextManager;
+import org.springframework.test.context.TestExecutionListeners;
+import org.springframework.test.context.transaction.TestTransaction;
+import org.springframework.test.context.transaction.TransactionalTestExecutionListener;
+import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.annotation.Propagation;
+import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.support.TransactionTemplate;
+import shop.SmallJpaApp.Shelf;
+
+/**
+ * A fenced method can join the transaction of a test, but none of the application. The class calls
+ * Spring's test framework itself, since the extension of Spring 7 needs JUnit 6. A transaction
+ * belongs to its thread, so all steps must run on the same one.
+ */
+@Transactional
+@ContextConfiguration(loader = TransactionalTestsTest.Loader.class)
+@TestExecutionListeners(TransactionalTestExecutionListener.class)
+@Timeout(value = 240, threadMode = Timeout.ThreadMode.SAME_THREAD)
+class TransactionalTestsTest {
+  private static App app;
+
+  private final TestContextManager framework = new TestContextManager(getClass());
+  private final Scopes scopes = app.bean(Scopes.class);
+
+  static class Loader implements SmartContextLoader {
+    @Override
+    public void processContextConfiguration(ContextConfigurationAttributes attributes) {}
+
+    @Override
+    public ApplicationContext loadContext(MergedContextConfiguration configuration) {
+      return app.context();
+    }
+  }
+
+  static class Facade {
+    @Transactional(propagation = Propagation.SUPPORTS)
+    public void run(Runnable work) {
+      work.run();
+    }
+  }
+
+  @BeforeAll
+  static void start() {
+    app =
+        App.start(List.of(SmallJpaApp.class, Scopes.class, Facade.class), "leasehold.verify=fail");
+  }
+
+  @AfterAll
+  static void stop() {
+    app.close();
+  }
+
+  @BeforeEach
+  @Timeout(value = 240, threadMode = Timeout.ThreadMode.SAME_THREAD)
+  void begin(TestInfo test) throws Exception {
+    framework.beforeTestMethod(this, test.getTestMethod().orElseThrow());
+  }
+
+  @AfterEach
+  @Timeout(value = 240, threadMode = Timeout.ThreadMode.SAME_THREAD)
+  void rollBack(TestInfo test) throws Exception {
+    framework.afterTestMethod(this, test.getTestMethod().orElseThrow(), null);
+  }
+
+  @Test
+  void fencedMethodsRunAndAreRolledBack() {
+    EntityManager entities =
+        SharedEntityManagerCreator.createSharedEntityManager(app.bean(EntityManagerFactory.class));
+    Shelf shelf = new Shelf();
+    entities.persist(shelf);
+    Runnable restock = () -> entities.find(Shelf.class, 0L).stock++;
+
+    scopes.fenced(restock);
+    scopes.fencedSet(() -> scopes.fenced(restock));
+    app.bean(Facade.class).run(() -> scopes.fenced(restock));
+    scopes.unfenced(() -> scopes.fenced(restock));
+    entities.flush();
+    TestTransaction.end();
+
+    assertThat(shelf.stock).isEqualTo(4);
+    assertThat(entities.find(Shelf.class, 0L)).isNull();
+    assertThat(app.warnings()).singleElement().asString().contains("rejects no stale holder");
+  }
+
+  @Test
+  @Transactional(readOnly = true)
+  void aRestartedReadOnlyTransactionTakesTheLock() {
+    TestTransaction.end();
+    TestTransaction.start();
+
+    assertThat(scopes.fencedResult(() -> App.isHeld("a"))).isEqualTo(true);
+  }
+
+  @Test
+  void aTransactionalCallerIsStillRejected() {
+    assertThatThrownBy(() -> scopes.inTransaction(() -> scopes.fenced(() -> {})))
+        .hasMessageContaining("has joined that of its caller shop.Scopes.inTransaction");
+  }
+
+  @Test
+  void joiningAnotherTransactionIsStillRejected() {
+    var template = new TransactionTemplate(app.bean(PlatformTransactionManager.class));
+    template.setPropagationBehavior(TransactionDefinition.PROPAGATION_REQUIRES_NEW);
+    Runnable join = () -> template.executeWithoutResult(status -> scopes.fenced(() -> {}));
+    FutureTask<?> onOtherThread = new FutureTask<>(join, null);
+
+    new Thread(onOtherThread).start();
+
+    assertThatThrownBy(onOtherThread::get).hasMessageContaining("move the lock outward");
+    assertThatThrownBy(join::run).hasMessageContaining("move the lock outward");
+  }
+
+  @Test
+  void aNewTransactionIsStillFenced() {
+    JdbcTemplate database = new JdbcTemplate(app.bean(DataSource.class));
+    scopes.fenced(() -> {});
+
+    scopes.fencedInNewTransaction(
+        () -> database.update("update leasehold_fence set token = ?", Long.MAX_VALUE));
+
+    assertThatThrownBy(() -> scopes.fencedInNewTransaction(() -> {}))
+        .isInstanceOf(LockLostException.class);
+  }
+}
