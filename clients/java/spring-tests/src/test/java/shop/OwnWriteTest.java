@@ -3,11 +3,13 @@ package shop;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import java.time.OffsetDateTime;
 import org.junit.jupiter.api.Test;
 import org.springframework.dao.OptimisticLockingFailureException;
 import shop.Billing.Card;
 import shop.Billing.Customer;
 import shop.Billing.Invoice;
+import shop.Billing.Visit;
 
 /** A column that the request may have written itself takes the stored value too. */
 class OwnWriteTest extends BillingFixture {
@@ -65,6 +67,23 @@ class OwnWriteTest extends BillingFixture {
           fencedById(() -> update("update invoice set cents = 0 where id = 2"));
           invoice.cents--;
           otherHost.execute("update invoice set cents = cents - 1 where id = 1");
+
+          assertThatThrownBy(() -> fencedById(() -> {}))
+              .isInstanceOf(OptimisticLockingFailureException.class);
+        });
+  }
+
+  @Test
+  void twoPostponementsWithOneResultConflict() throws Throwable {
+    OffsetDateTime planned = OffsetDateTime.parse("2026-01-01T10:00:00Z");
+    otherHost.update("insert into visit (id, began) values (1, ?)", planned);
+
+    shop.request(
+        () -> {
+          Visit visit = entities.find(Visit.class, 1L);
+          fencedById(() -> update("update visit set began = null where id = 2"));
+          visit.began = visit.began.plusDays(1);
+          otherHost.update("update visit set began = ?", planned.plusDays(1));
 
           assertThatThrownBy(() -> fencedById(() -> {}))
               .isInstanceOf(OptimisticLockingFailureException.class);

@@ -84,6 +84,10 @@ class Scopes {
     BODY.get().run();
   }
 
+  @Locked(name = "a", fence = true)
+  @Transactional
+  public void fencedWithBoth(Object first, Object second) {}
+
   @TransactionalEventListener
   public void afterCommit(Runnable event) {
     event.run();

@@ -1,10 +1,12 @@
 package dev.leasehold.spring.hibernate;
 
 import dev.leasehold.spring.hibernate.CollectionRows.Row;
+import java.lang.reflect.Parameter;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.HashSet;
 import java.util.List;
+import java.util.Optional;
 import java.util.Set;
 import org.hibernate.Hibernate;
 import org.hibernate.collection.spi.PersistentCollection;
@@ -19,8 +21,8 @@ import org.jspecify.annotations.Nullable;
  * Replaces a loaded collection if another writer has changed it. Updating it in place would break a
  * caller that iterates over it.
  *
- * <p>If the request may have caused the difference, a method with plain arguments gets a {@link
- * StandIn}, and a method that is given entities keeps the collection.
+ * <p>If the request may have caused the difference, the method gets a {@link StandIn}, unless one
+ * of its arguments leads to the collection's owner.
  */
 final class CollectionMerge {
   private final SessionRefresh refresh;
@@ -67,7 +69,7 @@ final class CollectionMerge {
         && !isEmbedded()
         && !owner.hasValue(property, own)
         && rows.canCopyChanges(own)
-        && refresh.arguments.arePlain();
+        && refresh.arguments.leadingTo(owner).isEmpty();
   }
 
   void merge() {
@@ -99,6 +101,7 @@ final class CollectionMerge {
   }
 
   private void mergeInDoubt(Doubt doubt) {
+    Optional<Parameter> argument = refresh.arguments.leadingTo(owner);
     boolean hasStoredMembers =
         owner.hasValue(property, own)
             && rows.isSame(rows.of(own), rows.of(stored), /* mayBeRounded= */ false);
@@ -107,8 +110,10 @@ final class CollectionMerge {
       replace();
     } else if (canStandIn()) {
       installStandIn();
-    } else if (!refresh.arguments.arePlain() || !isSupported()) {
+    } else if (!isSupported()) {
       owner.doubts.add(doubt.about(role.getRole()));
+    } else if (argument.isPresent()) {
+      owner.doubts.add(doubt.about(role.getRole(), argument.get()));
     } else if (!hasStoredMembers || !role.isInverse()) {
       // The unflushed change does more than repeat what the members' own rows say.
       throw ManagedEntity.conflict(role.getRole());
@@ -116,7 +121,7 @@ final class CollectionMerge {
   }
 
   private boolean canStandIn() {
-    return refresh.arguments.arePlain()
+    return refresh.arguments.leadingTo(owner).isEmpty()
         && isSupported()
         && owner.hasValue(property, own)
         && (rows.canCopyChanges(own) || !rows.isModified(own));

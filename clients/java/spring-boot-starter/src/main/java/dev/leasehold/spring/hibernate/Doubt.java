@@ -1,5 +1,7 @@
 package dev.leasehold.spring.hibernate;
 
+import java.lang.reflect.Parameter;
+
 /** Why the starter cannot tell whether another writer has changed something, and the remedy. */
 enum Doubt {
   FILTERED(
@@ -35,5 +37,11 @@ enum Doubt {
 
   String about(String subject) {
     return template.formatted(subject);
+  }
+
+  /** Also names the argument without which the method would see the stored data. */
+  String about(String subject, Parameter argument) {
+    return "its argument \"%s %s\" may lead to an entity from before the fence. %s"
+        .formatted(argument.getType().getSimpleName(), argument.getName(), about(subject));
   }
 }

@@ -1,9 +1,11 @@
 package dev.leasehold.spring.hibernate;
 
+import java.lang.reflect.Parameter;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
 import java.util.Objects;
+import java.util.Optional;
 import java.util.Set;
 import org.hibernate.Hibernate;
 import org.hibernate.annotations.DynamicInsert;
@@ -86,8 +88,9 @@ final class EntityMerge {
       mergeUnflushedChange(property);
     } else if (doubt == Doubt.OWN_WRITE) {
       takeOverInDoubt(property);
-    } else if (doubt == Doubt.NATIVE_QUERY && refresh.arguments.arePlain()) {
-      takeOverForTransaction(property);
+    } else if (doubt == Doubt.NATIVE_QUERY) {
+      // The caller may have computed the column for the members of an argument's lazy collection.
+      takeOverUnlessGiven(property, doubt, refresh.arguments.lazilyLeadingTo(entity));
     } else {
       leave(property, doubt);
     }
@@ -259,10 +262,18 @@ final class EntityMerge {
     if (!isInDoubt && writer == SessionRefresh.Writer.ANOTHER) {
       takeOver(property);
       entity.isChangedElsewhere = true;
-    } else if (refresh.arguments.arePlain() && (isInDoubt || !entity.isModified(property))) {
-      takeOverForTransaction(property);
     } else if (isInDoubt) {
-      leave(property, Doubt.OWN_WRITE);
+      takeOverUnlessGiven(property, Doubt.OWN_WRITE, refresh.arguments.leadingTo(entity));
+    } else if (!entity.isModified(property) && refresh.arguments.leadingTo(entity).isEmpty()) {
+      takeOverForTransaction(property);
+    }
+  }
+
+  private void takeOverUnlessGiven(int property, Doubt doubt, Optional<Parameter> argument) {
+    if (argument.isPresent()) {
+      entity.doubts.add(doubt.about(entity.nameOf(property), argument.get()));
+    } else {
+      takeOverForTransaction(property);
     }
   }
 

@@ -160,13 +160,14 @@ final class HibernateSession implements JpaSession {
   }
 
   /** Uses no internals, since an empty session must work with every version. */
-  private boolean hasEntities() {
+  @Override
+  public boolean hasEntities() {
     return session.getStatistics().getEntityCount() > 0;
   }
 
   private void compareWithDatabase(
       MethodInvocation call, Consumer<String> doubts, Consumer<String> advice) {
-    CallArguments arguments = new CallArguments(session, call.getArguments());
+    CallArguments arguments = new CallArguments(session, call);
     if (!arguments.hasDetachedEntities() && !hasEntities()) {
       return;
     }

@@ -62,6 +62,11 @@ public interface JpaSession {
    */
   default void endImplicitTransaction() {}
 
+  /** Returns whether the session manages any entity. This installs nothing in Hibernate. */
+  default boolean hasEntities() {
+    return false;
+  }
+
   /** Keeps the transaction from reading the second-level cache and the query cache. */
   default void bypassCaches() {}
 

@@ -1,5 +1,6 @@
 package dev.leasehold.spring.hibernate;
 
+import java.lang.reflect.Parameter;
 import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.HashSet;
@@ -7,6 +8,7 @@ import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
 import java.util.function.Consumer;
 import org.hibernate.Hibernate;
@@ -26,9 +28,8 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>It compares each entity with a copy from the database, and each column takes the stored value.
  * If the {@link SessionHistory} shows that the request may have filtered or written a collection or
- * deleted a row, the method's arguments decide. A method that is given only plain data loads what
- * it uses, and must see what is stored. One that is given entities keeps them, with a {@link
- * Doubt}.
+ * deleted a row, the method's arguments decide. An entity that an argument leads to keeps its data,
+ * with a {@link Doubt}. The method must load any other entity itself, and then sees what is stored.
  *
  * <p>Clearing the session would silently drop changes to an entity that the caller has passed in.
  * JPA's {@code refresh} cascades to modified entities, detaches collections that the caller still
@@ -150,9 +151,12 @@ final class SessionRefresh {
   private void mergeDeletion(ManagedEntity entity) {
     String name = entity.persister.getEntityName();
     Doubt doubt = doubtAboutDeletion(entity);
-    if (doubt != null && !arguments.arePlain()) {
-      entity.doubts.add(doubt.about(name));
-      return;
+    if (doubt != null) {
+      Optional<Parameter> argument = arguments.leadingTo(entity);
+      if (argument.isPresent()) {
+        entity.doubts.add(doubt.about(name, argument.get()));
+        return;
+      }
     }
 
     // The entity stays in the session, but not under its ID, so that `find` no longer returns it.
