@@ -107,7 +107,8 @@ abstract class RequestShapes extends BillingFixture {
     assertThat(customer.address).isSameAs(address);
     assertThat(collectionsOf(customer))
         .zipSatisfy(collections, (now, before) -> assertThat(now).isSameAs(before));
-    assertThat(app.warnings()).isEmpty();
+    // Only the run without a fence is warned of the loaded entities.
+    assertThat(app.warnings()).allMatch(text -> text.contains("Scopes.unfenced: its JPA session"));
     return List.of(customer.phones, new TreeMap<>(customer.quotas));
   }
 

@@ -16,10 +16,12 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 import org.springframework.util.ClassUtils;
 
 /**
- * Reports an unfenced method that joins a transaction whose snapshot may precede its lock.
+ * Reports an unfenced method that joins a transaction or a JPA session whose data may precede its
+ * lock.
  *
  * <p>At REPEATABLE READ, such a method can read data from before the previous holder's commit, and
- * so lose an update although it holds the lock.
+ * so lose an update although it holds the lock. At any isolation level, so can one whose session
+ * has loaded entities.
  *
  * <p>That is only a warning. The snapshot cannot be renewed without committing the caller's work,
  * and it is unknown whether the caller has read anything, or the method's writes depend on its
@@ -46,6 +48,30 @@ final class JoinedTransactions {
               + " snapshot from before the lock, so an update can be lost: put @Locked on the"
               + " outermost transactional method, or give that one READ_COMMITTED");
     }
+
+    // Many methods never use those entities, so this must not fail even with verify=fail.
+    if (inheritsEntities(call)) {
+      findings.advise(
+          ("@Locked may not take effect on %s: its JPA session keeps the entities that it loaded"
+                  + " before the lock, so an update to them can be lost: set fence = true, or"
+                  + " spring.jpa.open-in-view=false. Either needs @Locked on the outermost"
+                  + " transactional method")
+              .formatted(ClassUtils.getQualifiedMethodName(call.getMethod())));
+    }
+  }
+
+  private boolean inheritsEntities(MethodInvocation call) {
+    boolean hasEntities =
+        TransactionSynchronizationManager.getResourceMap().values().stream()
+            .anyMatch(resource -> JpaSession.ofResource(resource).hasEntities());
+
+    // The entities that a test has set up say nothing about the application.
+    if (!hasEntities || TestTransactions.isCurrent()) {
+      return false;
+    }
+
+    // A method that suspends its caller's transaction gets a new session.
+    return !TransactionGuard.isActive() || joins(call);
   }
 
   private boolean joins(MethodInvocation call) {
