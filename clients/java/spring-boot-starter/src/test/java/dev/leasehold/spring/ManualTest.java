@@ -50,12 +50,14 @@ class ManualTest {
               "org.redisson.api",
               "org.springframework.beans.factory.annotation",
               "org.springframework.context.annotation",
+              "org.springframework.http",
               "org.springframework.integration.support.leader",
               "org.springframework.integration.support.locks",
               "org.springframework.jdbc.core",
               "org.springframework.scheduling.annotation",
               "org.springframework.stereotype",
               "org.springframework.transaction.annotation",
+              "org.springframework.web.bind.annotation",
               "reactor.core.publisher")
           .map(name -> "import " + name + ".*;\n")
           .collect(Collectors.joining());
@@ -69,12 +71,38 @@ class ManualTest {
   }
 
   private static String springCode() throws IOException {
-    return String.join("", snippets("clients/spring.md", "java"));
+    return codeOf("clients/spring.md");
+  }
+
+  private static String codeOf(String page) throws IOException {
+    StringBuilder code = new StringBuilder();
+
+    for (String snippet : snippets(page, "java")) {
+      boolean isMethod = snippet.startsWith("@Locked");
+      code.append(isMethod ? inClass(snippet) : snippet);
+    }
+    return code.toString();
+  }
+
+  /** Gives a method the types that it assumes. This module has no JPA, so it is only compiled. */
+  private static String inClass(String method) {
+    return """
+        class School%x {
+          interface Student {}
+          interface Place { void cancel(); }
+          interface Course { List<Place> getPlaces(); void addPlace(Student student); }
+          interface Courses { Optional<Course> findById(long id); }
+
+          Courses courses;
+          %s
+        }
+        """
+        .formatted(method.hashCode(), method);
   }
 
   @Test
   void theSnippetsCompile(@TempDir Path directory) throws IOException {
-    String code = springCode() + String.join("", snippets("guides/migrating.md", "java"));
+    String code = springCode() + codeOf("guides/migrating.md");
 
     compile(code, directory);
 
@@ -96,7 +124,7 @@ class ManualTest {
   @Test
   void theProviderWithBothLocksExcludesOldAndNewInstances(@TempDir Path directory)
       throws Exception {
-    compile(springCode() + String.join("", snippets("guides/migrating.md", "java")), directory);
+    compile(springCode() + codeOf("guides/migrating.md"), directory);
     URL[] classPath = {directory.toUri().toURL()};
     LockConfiguration job =
         new LockConfiguration(Instant.now(), "job", Duration.ofMinutes(10), Duration.ZERO);
