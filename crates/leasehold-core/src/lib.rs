@@ -36,8 +36,8 @@ pub mod window;
 
 pub use claim::{ClaimId, ParseClaimIdError, PermitRequest, ReqNo};
 pub use holder::{
-    Event, Failed, Holder, Input, LossReason, Released, Reply, Request, RequestError, Start, Verb,
-    Wait,
+    Event, Failed, HeartbeatGrid, Holder, Input, LossReason, Released, Reply, Request,
+    RequestError, Start, Verb, Wait,
 };
 pub use lease::Timing;
 pub use local_queue::{LocalQueue, QueueEvent, QueueOptions, Ticket};

@@ -169,18 +169,24 @@ impl History {
                 .filter(|start| start < since)
                 .min()
         };
-        let start = std::iter::successors(current.started, earlier_start)
-            .last()
-            .unwrap_or_default();
         // A local queue has one claim at a time, so this claim was made after the last grant of the
         // previous one.
         let is_previous = |hold: &&HoldRecord| {
             hold.lock == lock && hold.claim != claim && is_sharer(&self.attempts[hold.job])
         };
-        self.holds
+        let previous_grant = self
+            .holds
             .iter()
             .rfind(is_previous)
-            .map_or(start, |previous| previous.granted.max(start))
+            .map(|hold| hold.granted);
+
+        let mut start = current.started.unwrap_or_default();
+        while Some(start) > previous_grant
+            && let Some(earlier) = earlier_start(&start)
+        {
+            start = earlier;
+        }
+        start.max(previous_grant.unwrap_or_default())
     }
 
     /// The highest limit that a semaphore may have had up to `at`.

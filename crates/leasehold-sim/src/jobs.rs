@@ -450,7 +450,6 @@ impl JobTask {
         timeout: Option<Duration>,
     ) -> Result<Vec<Guard>, Error> {
         let name = &*lock_name(self.job.lock);
-        let has_pool = !self.scenario.hosts[self.job.host].is_old_version;
         let lock = match self.job.kind {
             LockKind::Leader if timeout.is_none() => {
                 let election = client.election(name)?.with(|lock| self.configure(lock));
@@ -470,12 +469,9 @@ impl JobTask {
             LockKind::Mutex | LockKind::Leader => client.mutex(name)?,
             LockKind::Permits(permits) => client
                 .semaphore(name, self.scenario.permits)?
-                .permits(permits)
-                .local_queue(has_pool),
-            LockKind::Read => client.rw_lock(name)?.read().local_queue(has_pool),
-            LockKind::Write | LockKind::Downgrade => {
-                client.rw_lock(name)?.write().local_queue(has_pool)
-            }
+                .permits(permits),
+            LockKind::Read => client.rw_lock(name)?.read(),
+            LockKind::Write | LockKind::Downgrade => client.rw_lock(name)?.write(),
         };
         let lock = self.configure(lock);
 

@@ -252,13 +252,13 @@ impl Overload {
         })
     }
 
-    /// When the last call starts. By then, each client could have had about ten turns.
+    /// When the last call starts. By then, each client could have had 15 turns, and many backoffs.
     fn end(self) -> Duration {
         if self.has_long_hold {
             return LONG_HOLD;
         }
         let turn = self.work + self.write_time() * 3;
-        START + WARM_UP + (turn * 10 * self.clients).max(Duration::from_secs(15))
+        START + WARM_UP + (turn * 15 * self.clients).max(Duration::from_secs(40))
     }
 
     fn write_time(self) -> Duration {

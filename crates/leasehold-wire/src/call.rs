@@ -34,11 +34,21 @@ impl Call {
 
     /// Lets grants skip the waiter of this [`claim`] call while its client is disconnected.
     #[must_use]
-    pub fn skippable(mut self) -> Call {
+    pub fn skippable(self) -> Call {
+        self.with_wait_option("skippable")
+    }
+
+    /// Lets the waiter of this [`claim`] call join only a queue of fewer than `limit` claims.
+    #[must_use]
+    pub fn with_queue_limit(self, limit: u32) -> Call {
+        self.with_wait_option(&format!("limit={limit}"))
+    }
+
+    fn with_wait_option(mut self, option: &str) -> Call {
         const WAIT: usize = 3;
 
-        if self.script.name == CLAIM.name && self.args[WAIT] == "1" {
-            self.args[WAIT] = "2".to_owned();
+        if self.script.name == CLAIM.name && self.args[WAIT] != "0" {
+            self.args[WAIT].extend([" ", option]);
         }
         self
     }

@@ -11,6 +11,12 @@ const SALE_HOLD: Duration = Duration::from_millis(2);
 const SALE_PROCESSES: [usize; 3] = [2, 8, 32];
 const SALE_DURATION: Duration = Duration::from_secs(5);
 
+/// So many holds take longer than [`SALE_TIMEOUT`].
+const TIMED_SALE_PROCESSES: usize = 16;
+const TIMED_SALE_HOLD: Duration = Duration::from_millis(50);
+const TIMED_SALE_DURATION: Duration = Duration::from_secs(10);
+pub const SALE_TIMEOUT: Duration = Duration::from_millis(300);
+
 const SHARED_HOLD: Duration = Duration::from_millis(20);
 
 /// Workers take the lock of this name as a read lock.
@@ -77,6 +83,8 @@ pub enum Target {
 #[serde(rename_all = "kebab-case")]
 pub enum Contender {
     Leasehold,
+    /// Gives up after [`SALE_TIMEOUT`], and requests the lock again.
+    Impatient,
     /// Leasehold's replacement for the lock class of redis-py.
     DropIn,
     /// The usual Redis lock of the worker's language.
@@ -97,6 +105,10 @@ pub fn on_page() -> Vec<Comparison> {
         sale(Store::Postgres, &[PolledTable, AdvisoryLock], 3.5),
         sale(Store::Mariadb, &[PolledTable, GetLock], 4.5),
         sale(Store::Etcd, &[LockService], 4.0),
+        timed_sale(Store::Redis, &[PolledKey]),
+        timed_sale(Store::Postgres, &[PolledTable]),
+        timed_sale(Store::Mariadb, &[PolledTable]),
+        timed_sale(Store::Etcd, &[]),
         client(Language::Rust, [Some(0.85), Some(1.15), None]),
         client(Language::Python, [Some(0.8), Some(2.0), None]),
         client(Language::Java, [Some(0.9), Some(2.5), Some(3.0)]),
@@ -191,6 +203,22 @@ fn sale(store: Store, peers: &[Contender], max_idle: f64) -> Comparison {
     Comparison {
         hold: SALE_HOLD,
         ..Comparison::new(&format!("sale/{store:?}"), store, peers, &cases)
+    }
+}
+
+/// A polled lock has no queue, so a timeout would not change its requests.
+fn timed_sale(store: Store, polled: &[Contender]) -> Comparison {
+    let case = Case {
+        delay: Some(SALE_DELAY),
+        duration: TIMED_SALE_DURATION,
+        target: Some(Target::HoldRatio(0.7)),
+        ..Case::one_lock(TIMED_SALE_PROCESSES, 1)
+    };
+    let peers = [&[Contender::Leasehold], polled].concat();
+    Comparison {
+        ours: Contender::Impatient,
+        hold: TIMED_SALE_HOLD,
+        ..Comparison::new(&format!("timeouts/{store:?}"), store, &peers, &[case])
     }
 }
 
@@ -326,6 +354,7 @@ impl Contender {
     pub fn label(self, library: &str) -> &str {
         match self {
             Contender::Leasehold | Contender::DropIn => "Leasehold",
+            Contender::Impatient => "Leasehold with timeouts",
             Contender::Library => library,
             Contender::PolledKey => "polled key",
             Contender::LuaQueue => "Lua queue",

@@ -1,6 +1,6 @@
 //! The Rust worker of the comparisons. `workers` describes its protocol.
 
-use super::plan::{Contender, READ_LOCK, SEMAPHORE_PREFIX};
+use super::plan::{Contender, READ_LOCK, SALE_TIMEOUT, SEMAPHORE_PREFIX};
 use crate::contenders::{Locker, USUAL_POLL_INTERVAL, bare, fifo, ours};
 #[cfg(feature = "rivals")]
 use crate::contenders::{etcd_lock::EtcdLock, sql::SqlLock};
@@ -60,6 +60,13 @@ async fn connect(
             let client = Client::connect(url).await?;
             each(names, async |name| {
                 Ok(ours::Ours::new(lock_of(&client, name)?))
+            })
+            .await
+        }
+        Contender::Impatient => {
+            let client = Client::connect(url).await?;
+            each(names, async |name| {
+                Ok(ours::Ours::new(client.mutex(name)?).with_timeout(SALE_TIMEOUT))
             })
             .await
         }

@@ -53,6 +53,7 @@ fn render(template: &str, all: &[Measurement]) -> String {
             sales[0].cases[0].case.duration.as_secs_f64().to_string(),
         ),
         ("{sale}", sale_table(&sales)),
+        ("{timeouts}", timeout_table(&named(all, "timeouts/"))),
         ("{shared}", shared_table(&named(all, "shared/"))),
         ("{clients}", client_table(&named(all, "clients/"))),
         ("{drop_in}", client_table(&named(all, "drop-in/"))),
@@ -200,6 +201,26 @@ fn sale_table(sales: &[&Measurement]) -> String {
                 per_case(sale, |runs| {
                     with_range(&runs.values(index, |sample| sample.longest_wait / 1e6))
                 }),
+            ]);
+        }
+    }
+    table::render(&rows)
+}
+
+fn timeout_table(sales: &[&Measurement]) -> String {
+    let mut rows = header(&["Lock", "Holds per second", "Ratio with timeouts"]);
+    for sale in sales {
+        let runs = &sale.cases[0];
+        for (index, name) in sale.contenders.iter().enumerate() {
+            let ratios = if index == OURS {
+                String::new()
+            } else {
+                with_range(&runs.ratios(index, |sample| sample.holds))
+            };
+            rows.push(vec![
+                format!("{}: {name}", sale.store.label()),
+                with_range(&runs.values(index, |sample| sample.holds)),
+                ratios,
             ]);
         }
     }

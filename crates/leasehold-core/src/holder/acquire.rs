@@ -219,15 +219,21 @@ impl<E: RequestError> Holder<E> {
 
     fn on_queued(&mut self, now: Instant, call: Call, blocker: Blocker) {
         let heartbeat = self.params.policy.heartbeat_interval();
-        // The jitter adds up to 10 %, so a waiter sends at most one heartbeat per interval. Its
-        // queue entry lives for 3 intervals. So at least 1.9 are left when the next heartbeat is
-        // sent, or 0.8 if one was lost.
-        let delay = self.jitter.lengthen(heartbeat);
+        self.require_withdrawal();
+        self.keep_waiting(now, call, blocker, heartbeat);
+    }
+
+    fn keep_waiting(&mut self, now: Instant, call: Call, blocker: Blocker, interval: Duration) {
+        // Both add at most 10 %. A queue entry lives for 3 heartbeat intervals. So at least 1.9 are
+        // left when the next heartbeat is sent, or 0.8 if one was lost.
+        let delay = match self.grid {
+            Some(grid) => grid.delay(call.sent_at, interval),
+            None => self.jitter.lengthen(interval),
+        };
         let Phase::Acquiring(state) = &mut self.phase else {
             return;
         };
 
-        state.must_withdraw = true;
         state.has_result = true;
         state.is_waiter = true;
         state.last_error = None;
@@ -258,11 +264,11 @@ impl<E: RequestError> Holder<E> {
 
         // The store did not queue the claim. It retries like a waiter, but this reply leaves no
         // queue entry to withdraw.
-        let must_withdraw = matches!(&self.phase, Phase::Acquiring(state) if state.must_withdraw);
-        self.on_queued(now, call, blocker);
-        if let Phase::Acquiring(state) = &mut self.phase {
-            state.must_withdraw = must_withdraw;
-        }
+        let heartbeat = self.params.policy.heartbeat_interval();
+        let interval = self
+            .grid
+            .map_or(heartbeat, |grid| grid.poll_interval(heartbeat));
+        self.keep_waiting(now, call, blocker, interval);
     }
 
     fn on_claim_error(&mut self, now: Instant, error: E) {

@@ -29,6 +29,7 @@
 
 mod acquire;
 mod extension;
+mod grid;
 mod hold;
 mod overdue;
 mod parts;
@@ -50,6 +51,7 @@ use alloc::collections::VecDeque;
 use core::fmt;
 use core::time::Duration;
 use extension::Extension;
+pub use grid::HeartbeatGrid;
 use hold::Hold;
 use overdue::{CallKind, OverdueCalls};
 use parts::{Call, Jitter, SentClaims};
@@ -270,6 +272,8 @@ pub struct Holder<E> {
     was_denied_slot: bool,
     sent_claims: SentClaims,
     extension: Extension,
+    /// `None` if no other claim could share its requests.
+    grid: Option<HeartbeatGrid>,
     jitter: Jitter,
     events: VecDeque<Event<E>>,
     last_req_no: u32,
@@ -315,6 +319,7 @@ impl<E: RequestError> Holder<E> {
             was_denied_slot: false,
             sent_claims: SentClaims::default(),
             extension: Extension::NotRequested,
+            grid: None,
             jitter: Jitter::new(params.seed),
             events: VecDeque::new(),
             last_req_no: 0,
@@ -326,6 +331,10 @@ impl<E: RequestError> Holder<E> {
     /// error if the connection is dead.
     pub(crate) fn await_every_reply(&mut self) {
         self.awaits_every_reply = true;
+    }
+
+    pub(crate) fn set_grid(&mut self, grid: HeartbeatGrid) {
+        self.grid = Some(grid);
     }
 
     /// The id of this attempt.

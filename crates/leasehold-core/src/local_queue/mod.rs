@@ -15,25 +15,24 @@
 //! claim thus waits at most one tenure per claim ahead of it: [`TENURE_LIMIT`] plus the hold in
 //! progress.
 //!
-//! The tasks of any other lock share several claims instead: see [`LocalQueue::with_pool`].
-//!
 //! The driver calls a method for each input. It then polls [`LocalQueue::needs_claim`],
 //! [`LocalQueue::poll_request`] and [`LocalQueue::poll_event`] until none has anything left, and
 //! calls [`LocalQueue::tick`] at the time that [`LocalQueue::poll_wake`] returns.
 //!
 //! Invariants, for any order of events:
-//! - no more claims request the lock than tasks wait, and only one unless they form a pool;
+//! - only one claim at a time requests the lock, and none while no task waits;
 //! - the lock goes to the task that has waited longest;
 //! - each task is notified once, and never after it has left;
 //! - only the task that holds the lock can hand it off, and only within the tenure.
 
-mod pool;
 #[cfg(test)]
 mod tests;
 mod waiters;
 
 use crate::claim::{ClaimId, PermitRequest};
-use crate::holder::{self, Failed, Holder, Input, LossReason, Request, RequestError, Start, Wait};
+use crate::holder::{
+    self, Failed, HeartbeatGrid, Holder, Input, LossReason, Request, RequestError, Start, Wait,
+};
 use crate::lease::Timing;
 use crate::policy::HoldPolicy;
 use crate::request::Blocker;
@@ -43,7 +42,6 @@ use crate::window::SlotRequest;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
-use pool::Pool;
 pub use waiters::Ticket;
 use waiters::Waiters;
 
@@ -100,9 +98,7 @@ pub enum QueueEvent<T, E> {
 pub struct LocalQueue<T, E> {
     options: QueueOptions,
     waiters: Waiters<T>,
-    /// Stays `Idle` in a queue with a pool.
     stage: Stage,
-    pool: Option<Pool>,
     /// The shared claim, and earlier ones that may still exist in the store.
     claims: Vec<Holder<E>>,
     /// How many claims in a row got a grant that had expired or was revoked before a task had it.
@@ -142,7 +138,6 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             options,
             waiters: Waiters::default(),
             stage: Stage::Idle,
-            pool: None,
             // A holder is large, and most queues never have a second one.
             claims: Vec::with_capacity(1),
             late_grants: 0,
@@ -164,11 +159,6 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         let is_first = self.waiters.is_empty();
         let ticket = self.waiters.push(task, deadline);
 
-        if let Some(pool) = &mut self.pool {
-            pool.timeout = deadline.since(now);
-            return ticket;
-        }
-
         match self.stage {
             Stage::Idle => self.stage = Stage::NeedsClaim,
             Stage::Held(..) if is_first => self.prepare_hand_off(now),
@@ -181,7 +171,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
     /// Removes a task that stops waiting. `None` if it was already notified of its result.
     pub fn leave(&mut self, now: Instant, ticket: Ticket) -> Option<T> {
         let task = self.waiters.remove(ticket);
-        self.withdraw_unneeded_claims(now);
+        self.withdraw_if_no_waiters(now);
         task
     }
 
@@ -194,15 +184,12 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             });
         }
 
-        self.withdraw_unneeded_claims(now);
+        self.withdraw_if_no_waiters(now);
     }
 
     /// True if tasks wait without a claim. The driver must then call [`LocalQueue::start_claim`].
     pub fn needs_claim(&self) -> bool {
-        match &self.pool {
-            Some(pool) => pool.needs_claim(self.waiters.len()),
-            None => self.stage == Stage::NeedsClaim,
-        }
+        self.stage == Stage::NeedsClaim
     }
 
     /// Starts the claim that the waiting tasks share. Its id must be unused; `seed` is for jitter.
@@ -227,7 +214,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             full_ttl,
             // Each hand-off needs a new fencing token, so the store reserves spare ones with the
             // grant. A single task would waste them.
-            spare: if self.pool.is_none() && self.waiters.len() > 1 {
+            spare: if self.waiters.len() > 1 {
                 MAX_HAND_OFFS
             } else {
                 0
@@ -241,10 +228,13 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             holder.await_every_reply();
         }
         self.claims.push(holder);
+        self.stage = Stage::Waiting(claim, None);
+    }
 
-        match &mut self.pool {
-            Some(pool) => pool.add(now, claim),
-            None => self.stage = Stage::Waiting(claim, None),
+    /// Puts the heartbeats and polls of the newest claim on a grid.
+    pub fn set_grid(&mut self, grid: HeartbeatGrid) {
+        if let Some(holder) = self.claims.last_mut() {
+            holder.set_grid(grid);
         }
     }
 
@@ -328,15 +318,13 @@ impl<T, E: RequestError> LocalQueue<T, E> {
                     why: reason.clone(),
                 });
             }
-            self.withdraw_unneeded_claims(now);
+            self.withdraw_if_no_waiters(now);
         }
 
-        // In reverse, because finished claims are removed. In a pool, one failure can end several.
+        // In reverse, because finished claims are removed.
         for index in (0..self.claims.len()).rev() {
-            if let Some(holder) = self.claims.get_mut(index) {
-                holder.handle(now, Input::Tick);
-                self.drain_events(now, index);
-            }
+            self.claims[index].handle(now, Input::Tick);
+            self.drain_events(now, index);
         }
     }
 
@@ -361,12 +349,8 @@ impl<T, E: RequestError> LocalQueue<T, E> {
 
     /// How many tasks wait because their claim has no slot.
     pub fn tasks_without_slot(&self) -> usize {
-        let next = match &self.pool {
-            Some(_) => self.next_claim(),
-            // Only the newest claim can still request the lock.
-            None => self.claims.last(),
-        };
-        if next.and_then(Holder::awaited_slot) == Some(SlotRequest::Claim) {
+        // Only the newest claim can still request the lock.
+        if self.claims.last().and_then(Holder::awaited_slot) == Some(SlotRequest::Claim) {
             self.waiters.len()
         } else {
             0
@@ -427,15 +411,6 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             self.claims.remove(index);
         }
 
-        if self.pool.is_some() {
-            if !is_shareable {
-                self.on_pooled_claim_ended(now, claim, failed);
-            } else if let Some(token) = granted {
-                self.grant_from_pool(now, claim, token);
-            }
-            return;
-        }
-
         // An earlier claim that is still ending does not affect the waiting tasks.
         if self.stage.claim() != Some(claim) {
             return;
@@ -450,7 +425,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
 
     fn grant(&mut self, now: Instant, claim: ClaimId, token: Token) {
         let Some(task) = self.waiters.pop() else {
-            return self.withdraw_unneeded_claims(now);
+            return self.withdraw_if_no_waiters(now);
         };
 
         let tenure = match self.stage {
@@ -478,10 +453,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
     fn on_claim_ended(&mut self, now: Instant, failed: Option<Failed<E>>, expired: bool) {
         self.was_held = matches!(self.stage, Stage::Held(..)) && !expired;
         self.stage = Stage::NeedsClaim;
-        self.on_claim_failed(now, failed);
-    }
 
-    fn on_claim_failed(&mut self, now: Instant, failed: Option<Failed<E>>) {
         match failed {
             // A new claim may be granted in time, so the tasks keep waiting.
             Some(Failed::GrantTooLate) if self.options.waits => self.late_grants += 1,
@@ -489,11 +461,10 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             None => {}
         }
 
-        self.withdraw_unneeded_claims(now);
+        self.withdraw_if_no_waiters(now);
     }
 
-    fn withdraw_unneeded_claims(&mut self, now: Instant) {
-        self.trim_pool(now);
+    fn withdraw_if_no_waiters(&mut self, now: Instant) {
         if !self.waiters.is_empty() {
             return;
         }
@@ -547,17 +518,9 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         (!is_over).then_some(tenure)
     }
 
-    /// The claim through which the first waiting task would get the lock.
-    fn next_claim(&self) -> Option<&Holder<E>> {
-        match &self.pool {
-            Some(pool) => self.claim(pool.oldest_claim()?),
-            None => self.claim(self.stage.claim()?),
-        }
-    }
-
     /// Why the waiting tasks don't hold the lock.
     fn failure_reason(&self) -> Failed<E> {
-        let holder = self.next_claim();
+        let holder = self.stage.claim().and_then(|claim| self.claim(claim));
         if let Some(reason) = holder.and_then(Holder::failure_reason) {
             return reason;
         }

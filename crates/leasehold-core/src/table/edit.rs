@@ -55,7 +55,7 @@ pub struct LineEdit {
     pub terms: LeaseTerms,
 }
 
-/// Only a claim's first request adds a line, so a later one that was delayed revives nothing.
+/// Only a request that expects no line adds one, so a delayed heartbeat or renewal revives nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EditAction {
     /// A new claim holds or waits.

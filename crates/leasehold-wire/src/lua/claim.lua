@@ -1,7 +1,7 @@
 -- claim.lua: requests a lock. A repeated request extends the lease or the queue entry.
 -- KEYS    1 lock, 2 queue, 3 queue entries, 4 token counter
 -- ARGV    1 claim, 2 channel prefix, 3 request number,
---         4 wait (0, 1, or 2 to be skipped while its client is disconnected), 5 ttl_ms, 6 delay_ms,
+--         4 wait (0, or 1 and the words of any options below), 5 ttl_ms, 6 delay_ms,
 --         7 number of spare tokens wanted, 8 life_us of a queue entry, 9 its margin_us,
 --         10 "raise" to first raise the counter to the clock, as raise.lua does (optional)
 -- returns {GRANTED, token, spare}, {QUEUED or BUSY, left_ms, value}, STALE or CALL_AGAIN
@@ -23,7 +23,8 @@ local call = redis.call
 local claim = ARGV[1]
 local request = ARGV[3]
 local waits = ARGV[4] ~= '0'
-local is_skippable = ARGV[4] == '2'
+local is_skippable = string.find(ARGV[4], 'skippable') -- while its client is disconnected
+local queue_limit = tonumber(string.match(ARGV[4], 'limit=(%d+)') or '')
 local ttl_ms = tonumber(ARGV[5])
 local delay_ms = ARGV[6]
 local spare = ARGV[7]
@@ -58,6 +59,11 @@ if holder == claim then
     call('SET', LOCK, value, 'PX', string.format('%.0f', lease_ms + new_delay_ms))
     return { GRANTED, token, 0 }
   end
+end
+
+-- Beyond its limit, a claim does not join the queue, but keeps an entry that it has.
+if queue_limit and not call('HGET', ENTRIES, claim) then
+  if queue_limit == 0 or call('LINDEX', QUEUE, queue_limit - 1) then waits = false end
 end
 
 -- A free lock is also granted through the queue, so that the claim overtakes no waiter.

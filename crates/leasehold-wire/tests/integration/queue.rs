@@ -533,3 +533,35 @@ fn releaser_that_may_not_publish_skips_no_waiter() {
 
     assert_eq!(lock.value(), format!("{next}+0"));
 }
+
+#[test]
+fn queue_limit_keeps_out_only_new_claims() {
+    let mut lock = Lock::held_by_first_claim();
+    let options = ClaimOptions {
+        no: ReqNo(1),
+        first: true,
+        wait: true,
+        spare: 0,
+    };
+
+    for (serial, limit, is_queued) in [
+        (2, 0, false),
+        (3, 2, true),
+        (4, 2, true),
+        (5, 2, false),
+        (3, 0, true),
+    ] {
+        let call = claim(lock.keys.clone(), claim_id(serial), LONG_TERMS, options);
+        let reply = lock
+            .connection
+            .call(&call.skippable().with_queue_limit(limit));
+
+        let outcome = ClaimOutcome::read(&reply).unwrap();
+        assert_eq!(
+            matches!(outcome, ClaimOutcome::Queued(_)),
+            is_queued,
+            "{serial}"
+        );
+    }
+    assert_eq!(lock.queue(), [3, 4]);
+}

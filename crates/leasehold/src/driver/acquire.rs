@@ -1,12 +1,10 @@
 //! Acquiring and releasing: a task joins a local queue, and leaves it when its future is dropped.
 //!
 //! A `LockSpec` describes what the task wants, and selects its `LockQueue`. Tasks that wait for a
-//! mutex usually share a queue, and with it one claim in the store. Those of an overloaded semaphore
-//! or read-write lock share a queue with a pool of claims. Any other acquire gets a queue of its own.
-//! The task receives its hold, or the failure, through a oneshot channel.
+//! mutex usually share a queue, and with it one claim in the store. Any other acquire gets a queue
+//! of its own. The task receives its hold, or the failure, through a oneshot channel.
 
 use super::hold::{ActiveHold, HoldState, to_release_result};
-use super::overload::TrackedWait;
 use super::queue::{AcquireResult, LockQueue, QueueMode};
 use super::{Driver, ResumedHold, shutdown_error};
 use crate::error::Error;
@@ -27,7 +25,7 @@ pub(crate) struct LockSpec {
     pub(crate) policy: HoldPolicy,
     /// True if an acquire returns only once the full TTL is in force.
     pub(crate) full_ttl: bool,
-    /// False if each acquire makes its own claim.
+    /// False if each acquire makes its own claim. Locks other than mutexes always do.
     pub(crate) use_local_queue: bool,
     /// Shown instead of the client's label.
     pub(crate) label: Option<Arc<str>>,
@@ -36,8 +34,9 @@ pub(crate) struct LockSpec {
 }
 
 impl LockSpec {
-    pub(super) fn is_mutex(&self) -> bool {
-        self.permits == PermitRequest::MUTEX
+    /// Tasks that share a claim hold the lock in turn, which is only correct for a mutex.
+    pub(super) fn shares_claim(&self) -> bool {
+        self.use_local_queue && self.permits == PermitRequest::MUTEX
     }
 }
 
@@ -120,20 +119,10 @@ impl Driver {
             WaitLimit::For(timeout) => (QueueMode::Wait, self.runtime.now() + timeout),
             WaitLimit::Forever => (QueueMode::Wait, Instant::FAR),
         };
-        let may_share = mode == QueueMode::Wait && lock.use_local_queue;
-        let shared_queue = || lock.queue.get_or_init(|| self.shared_queue(lock));
+        let waits = mode == QueueMode::Wait;
 
-        let tracked_wait = if may_share && self.can_pool(lock) {
-            Some(TrackedWait::start(self, shared_queue(), limit))
-        } else {
-            None
-        };
-        let is_shared = match &tracked_wait {
-            Some(wait) => wait.should_pool(),
-            None => may_share && lock.is_mutex(),
-        };
-        let queue = if is_shared {
-            Arc::clone(shared_queue())
+        let queue = if waits && lock.shares_claim() {
+            lock.queue.get_or_init(|| self.shared_queue(lock)).clone()
         } else {
             LockQueue::new(lock.spec.clone(), mode, self)
         };
@@ -144,12 +133,7 @@ impl Driver {
             self.step(&pending.queue, |step| step.fail_if_without_slot());
         }
 
-        let result = pending.wait().await;
-        if let Some(wait) = tracked_wait {
-            wait.finish(&result);
-        }
-
-        match result {
+        match pending.wait().await {
             Ok(hold) => Ok(Some(hold)),
             Err(Failed::Held(_)) => Ok(None),
             Err(Failed::Error(error)) => Err(error.with_resource(&lock.resource)),
@@ -164,7 +148,7 @@ impl Driver {
     fn shared_queue(&self, spec: &LockSpec) -> Arc<LockQueue> {
         let mut queues = self.queues.locked();
         queues.get(spec).unwrap_or_else(|| {
-            let queue = LockQueue::shared(spec.clone(), self);
+            let queue = LockQueue::new(spec.clone(), QueueMode::Wait, self);
             queues.insert(spec.clone(), &queue);
             queue
         })

@@ -14,7 +14,6 @@ mod callbacks;
 mod deadlines;
 mod hold;
 mod observers;
-mod overload;
 mod queue;
 mod renew;
 mod reports;
@@ -22,6 +21,7 @@ mod resume;
 mod retries;
 mod slots;
 mod timers;
+mod waits;
 mod watch;
 
 pub(crate) use acquire::{LockSpec, PreparedLock, WaitLimit};
@@ -31,6 +31,7 @@ pub(crate) use renew::lease_terms;
 pub(crate) use resume::ResumedHold;
 
 use crate::engine::labels::Labels;
+use crate::engine::overload::Overloads;
 use crate::engine::{Engine, Event, EventSender, Monitoring, PendingReplies};
 use crate::error::Error;
 use crate::observers::observer::{EventKind, LockEvent};
@@ -68,6 +69,7 @@ pub(crate) struct Driver {
     observers: Observers,
     /// The labels of single claims, which the engine adds to the client info that it stores.
     labels: Labels,
+    overloads: Overloads,
     /// The counts of holds and the progress of a list, for `top` and the dashboard.
     pub(crate) monitoring: Arc<Monitoring>,
     /// The queue of each unfinished claim.
@@ -107,6 +109,7 @@ pub(crate) struct DriverParts {
 pub(crate) struct EventRouter {
     driver: Arc<OnceLock<Weak<Driver>>>,
     labels: Labels,
+    overloads: Overloads,
     monitoring: Arc<Monitoring>,
 }
 
@@ -130,8 +133,7 @@ impl EventRouter {
                 }
             })
             .with_next_in_line_handler(self.route(Driver::extend_entry))
-            .with_missed_grant_handler(self.route(Driver::on_missed_grant))
-            .with_old_client_handler(self.route(Driver::on_old_client))
+            .with_overloads(self.overloads.clone())
             .with_capacity_handler(move |claim, in_use| {
                 if let Some(driver) = capacity_router.driver() {
                     driver.report_capacity(claim, in_use);
@@ -166,6 +168,7 @@ impl Driver {
             timing: parts.timing,
             observers: parts.observers,
             labels: router.labels.clone(),
+            overloads: router.overloads.clone(),
             monitoring: Arc::clone(&router.monitoring),
             live_claims: Mutex::default(),
             is_shut_down: AtomicBool::new(false),

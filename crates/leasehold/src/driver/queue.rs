@@ -7,14 +7,13 @@
 //!
 //! The tasks of a queue share one claim, and hold the lock through it in turn. Each gets an
 //! `ActiveHold` of its own, which its guard reads. A queue can have several claims, because earlier
-//! ones may still be releasing, or because it is a pool. A *tick* gives the machine the current time
-//! and no other input.
+//! ones may still be releasing. A *tick* gives the machine the current time and no other input.
 
 use super::acquire::LockSpec;
 use super::hold::{self, ActiveHold, LossCallback};
-use super::overload::Overload;
 use super::slots::ClaimSlot;
 use super::timers::TimerKey;
+use super::waits::WaitStage;
 use super::{Driver, callbacks, deadlines, shutdown_error};
 use crate::engine::{DeferEvents, Operation, Reply, Request, map_error};
 use crate::error::Error;
@@ -22,8 +21,8 @@ use crate::observers::observer::EventKind;
 use crate::outcome::{Failure, Released};
 use crate::runtime::Unpoisoned;
 use leasehold_core::{
-    ClaimId, ClaimReply, Event, Failed, Grant, Input, Instant, LocalQueue, QueueEvent,
-    QueueOptions, ReleaseMode, ReqNo, Ticket, Verb,
+    ClaimId, Event, Failed, Grant, Input, Instant, LocalQueue, QueueEvent, QueueOptions,
+    ReleaseMode, ReqNo, Ticket, Verb,
 };
 use smallvec::SmallVec;
 use std::sync::atomic::Ordering;
@@ -60,8 +59,6 @@ pub(super) struct QueueState {
     pub(super) last_claim: Option<ClaimId>,
     /// How many tasks wait for a slot, as far as the observers know.
     pub(super) tasks_without_slot: usize,
-    /// Only a pool uses this, also for the tasks that wait outside it.
-    pub(super) overload: Overload,
     /// The next tick on the driver thread, for all timers of the state machine.
     driver_timer: Option<TimerKey>,
     /// The next tick on the deadline thread, for the expiry of the lease.
@@ -72,8 +69,7 @@ pub(super) struct ClaimEntry {
     pub(super) id: ClaimId,
     pub(super) started_at: Instant,
     pub(super) slot: ClaimSlot,
-    /// True once the store has reported a grant, even if no task was left to take it.
-    was_granted: bool,
+    pub(super) wait: WaitStage,
     /// The hold of the task that currently uses this claim.
     pub(super) hold: Option<Arc<ActiveHold>>,
     /// When four fifths of that task's `max_hold` have elapsed; `None` once this was reported.
@@ -86,6 +82,7 @@ pub(super) struct ClaimEntry {
 pub(super) struct WaitingTask {
     pub(super) sender: oneshot::Sender<AcquireResult>,
     pub(super) joined_at: Instant,
+    pub(super) deadline: Instant,
     /// When its acquire began, which for a later lock of a set is before it joined.
     began_at: Instant,
 }
@@ -112,31 +109,12 @@ pub(super) struct DeferredEffects {
     tokens_to_cancel: Vec<CancellationToken>,
     /// Callbacks of holds that were not lost.
     callbacks_to_drop: Vec<LossCallback>,
-    /// The queue of a shared lock whose grant no task has taken.
-    wasted_grant: Option<Arc<LockQueue>>,
     /// The shards whose waiting claims this thread has to admit.
     pub(super) shards_to_admit: SmallVec<[u64; 1]>,
 }
 
 impl LockQueue {
     pub(super) fn new(spec: LockSpec, mode: QueueMode, driver: &Driver) -> Arc<LockQueue> {
-        LockQueue::with_machine(spec, mode, driver, LocalQueue::new)
-    }
-
-    /// Creates a queue for any number of waiting tasks.
-    pub(super) fn shared(spec: LockSpec, driver: &Driver) -> Arc<LockQueue> {
-        if !spec.is_mutex() {
-            return LockQueue::with_machine(spec, QueueMode::Wait, driver, LocalQueue::with_pool);
-        }
-        LockQueue::new(spec, QueueMode::Wait, driver)
-    }
-
-    fn with_machine(
-        spec: LockSpec,
-        mode: QueueMode,
-        driver: &Driver,
-        new_machine: fn(QueueOptions) -> LocalQueue<WaitingTask, Error>,
-    ) -> Arc<LockQueue> {
         let options = QueueOptions {
             want: spec.permits,
             policy: spec.policy,
@@ -144,7 +122,7 @@ impl LockQueue {
             waits: mode == QueueMode::Wait,
             full_ttl: spec.full_ttl,
         };
-        let mut machine = new_machine(options);
+        let mut machine = LocalQueue::new(options);
         if driver.engine.replies_to_every_request() {
             machine.await_every_reply();
         }
@@ -154,7 +132,6 @@ impl LockQueue {
             claims: Vec::new(),
             last_claim: None,
             tasks_without_slot: 0,
-            overload: Overload::default(),
             driver_timer: None,
             deadline_timer: None,
         };
@@ -220,9 +197,6 @@ impl DeferredEffects {
         for shard in self.shards_to_admit {
             driver.admit_claims(shard);
         }
-        if let Some(queue) = self.wasted_grant {
-            driver.record_wasted_grant(&queue.spec);
-        }
 
         drop(self.callbacks_to_drop);
         self.tokens_to_cancel
@@ -254,6 +228,7 @@ impl QueueStep<'_> {
             WaitingTask {
                 sender,
                 joined_at: now,
+                deadline,
                 began_at,
             },
             deadline,
@@ -265,6 +240,9 @@ impl QueueStep<'_> {
             self.state.machine.leave(now, ticket);
             return None;
         }
+        if !self.awaited {
+            self.on_task_joined(deadline.since(now));
+        }
 
         self.report_attempt(now, EventKind::Attempt);
         Some(ticket)
@@ -273,6 +251,7 @@ impl QueueStep<'_> {
     /// Removes a task that stopped waiting.
     pub(super) fn leave(&mut self, ticket: Ticket) {
         if let Some(task) = self.state.machine.leave(self.now, ticket) {
+            self.on_task_gave_up(&task);
             self.report_attempt(task.joined_at, EventKind::Failed(Failure::Cancelled));
         }
     }
@@ -394,7 +373,7 @@ impl QueueStep<'_> {
             id,
             slot,
             started_at: now,
-            was_granted: false,
+            wait: WaitStage::Unanswered,
             hold: None,
             near_max_hold: None,
             is_ending: false,
@@ -403,6 +382,7 @@ impl QueueStep<'_> {
         self.state
             .machine
             .start_claim(now, id, self.driver.runtime.random());
+        self.begin_wait(id);
         true
     }
 
@@ -477,8 +457,8 @@ impl QueueStep<'_> {
 
     pub(super) fn handle_reply(&mut self, claim: ClaimId, number: ReqNo, reply: Reply) {
         self.record_reply(claim, number, &reply);
-        if matches!(reply, Reply::Claim(Ok(ClaimReply::Granted(_)))) {
-            self.mark_granted(claim);
+        if let Reply::Claim(Ok(reply)) = reply {
+            self.record_claim_reply(claim, reply);
         }
 
         let reply = map_error(reply, |error| {
@@ -490,21 +470,10 @@ impl QueueStep<'_> {
     }
 
     pub(super) fn handle_pushed_grant(&mut self, grant: Grant) {
-        self.mark_granted(grant.claim);
+        self.advance_wait(grant.claim, WaitStage::Granted);
         self.state
             .machine
             .handle(self.now, grant.claim, Input::Granted(grant));
-    }
-
-    pub(super) fn mark_granted(&mut self, claim: ClaimId) {
-        if let Some(entry) = self
-            .state
-            .claims
-            .iter_mut()
-            .rfind(|entry| entry.id == claim)
-        {
-            entry.was_granted = true;
-        }
     }
 
     fn handle_event(&mut self, event: QueueEvent<WaitingTask, Error>) {
@@ -515,6 +484,7 @@ impl QueueStep<'_> {
                 hold.lock().waited = waited;
 
                 self.set_hold(claim, Some(Arc::clone(&hold)));
+                self.advance_wait(claim, WaitStage::Used);
 
                 // Observers learn of a probe only if it succeeds, so its attempt is reported now.
                 if self.queue.mode == QueueMode::Probe {
@@ -524,6 +494,11 @@ impl QueueStep<'_> {
                 self.effects.results.push((task, Ok(hold)));
             }
             QueueEvent::Failed { task, why: reason } => {
+                let reason = self.refine_failure(&task, reason);
+                if matches!(reason, Failed::Held(_)) {
+                    self.on_task_gave_up(&task);
+                }
+
                 // Observers see a shutdown as a cancellation, not as a store failure.
                 let is_shut_down = self.driver.is_shut_down.load(Ordering::Relaxed);
                 let failure = if is_shut_down {
@@ -617,9 +592,8 @@ impl QueueStep<'_> {
             self.effects.callbacks_to_drop.append(&mut state.on_lost);
             drop(state);
             self.effects.changed_holds.push(hold);
-        } else if claim.was_granted && !self.queue.spec.is_mutex() {
-            self.effects.wasted_grant = Some(Arc::clone(self.queue));
         }
+        self.end_wait(id, claim.wait);
 
         if self.queue.spec.label.is_some() {
             self.driver.labels.remove(&self.queue.spec.resource, id);

@@ -7,6 +7,7 @@
 
 use super::Reply;
 use super::labels::Labels;
+use super::overload::Overloads;
 use super::usage::UsageCounter;
 use leasehold_core::{ClaimId, Grant, ReqNo};
 use std::cell::RefCell;
@@ -52,8 +53,7 @@ pub struct EventSender {
     on_capacity: Option<Arc<dyn Fn(ClaimId, u32) + Send + Sync>>,
     on_parked: Option<Arc<dyn Fn(ClaimId, Parked) + Send + Sync>>,
     on_next_in_line: Option<Arc<dyn Fn(ClaimId) + Send + Sync>>,
-    on_missed_grant: Option<Arc<dyn Fn(ClaimId) + Send + Sync>>,
-    on_old_client: Option<Arc<dyn Fn(ClaimId) + Send + Sync>>,
+    overloads: Overloads,
     labels: Labels,
     monitoring: Arc<Monitoring>,
     read_only: bool,
@@ -89,8 +89,7 @@ impl EventSender {
             on_capacity: None,
             on_parked: None,
             on_next_in_line: None,
-            on_missed_grant: None,
-            on_old_client: None,
+            overloads: Overloads::default(),
             labels: Labels::default(),
             monitoring: Arc::default(),
             read_only: false,
@@ -127,24 +126,12 @@ impl EventSender {
         }
     }
 
-    pub(crate) fn with_missed_grant_handler(
-        self,
-        handler: impl Fn(ClaimId) + Send + Sync + 'static,
-    ) -> EventSender {
-        EventSender {
-            on_missed_grant: Some(Arc::new(handler)),
-            ..self
-        }
+    pub(crate) fn with_overloads(self, overloads: Overloads) -> EventSender {
+        EventSender { overloads, ..self }
     }
 
-    pub(crate) fn with_old_client_handler(
-        self,
-        handler: impl Fn(ClaimId) + Send + Sync + 'static,
-    ) -> EventSender {
-        EventSender {
-            on_old_client: Some(Arc::new(handler)),
-            ..self
-        }
+    pub(crate) fn overloads(&self) -> &Overloads {
+        &self.overloads
     }
 
     pub(crate) fn with_labels(self, labels: Labels) -> EventSender {
@@ -211,22 +198,6 @@ impl EventSender {
     /// This is not deferred, so it must not be called inside `Engine::send`.
     pub(crate) fn next_in_line(&self, claim: ClaimId) {
         if let Some(handler) = &self.on_next_in_line {
-            handler(claim);
-        }
-    }
-
-    /// Reports that a withdrawn waiter had been granted the lock without learning of it. This is
-    /// not deferred, so it must not be called inside `Engine::send`.
-    pub(crate) fn missed_grant(&self, claim: ClaimId) {
-        if let Some(handler) = &self.on_missed_grant {
-            handler(claim);
-        }
-    }
-
-    /// Reports that clients of version 0.6.0 or earlier crowd the queue of `claim`. This is
-    /// not deferred, so it must not be called inside `Engine::send`.
-    pub(crate) fn old_client(&self, claim: ClaimId) {
-        if let Some(handler) = &self.on_old_client {
             handler(claim);
         }
     }

@@ -4,6 +4,7 @@ pub(crate) mod changes;
 mod events;
 pub(crate) mod labels;
 pub(crate) mod location;
+pub(crate) mod overload;
 mod pending_replies;
 pub(crate) mod usage;
 

@@ -144,4 +144,6 @@ pub enum EventKind {
         /// The holder, if it is a Leasehold client.
         by: Option<ClaimId>,
     },
+    /// The claim has started to poll outside the store's queue, which is full or too slow for it.
+    OutsideQueue,
 }

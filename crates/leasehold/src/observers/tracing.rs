@@ -86,6 +86,7 @@ impl Observer for Tracing {
             EventKind::ServerFailed(server) => {
                 log_event!(debug, event, "a server failed", server = &**server)
             }
+            EventKind::OutsideQueue => log_event!(debug, event, "waiting outside the queue"),
             EventKind::SlotWaitEnded => log_event!(debug, event, "no longer waiting for a slot"),
             EventKind::SlotWaitStarted => log_event!(debug, event, "waiting for a slot"),
             EventKind::Unprotected => log_event!(

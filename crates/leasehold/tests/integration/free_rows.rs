@@ -142,3 +142,24 @@ async fn list_fails_early_on_a_silent_store() {
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(start.elapsed() < Duration::from_secs(25));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sweep_that_keeps_failing_gives_a_warning() {
+    let database = Database::postgres();
+    let client = Client::connect(&database.url()).await.unwrap();
+    lock_once(&client, "order:0").await;
+    // The reference makes each attempt to delete the row fail.
+    database.query("CREATE TABLE pin AS SELECT name FROM {table}");
+    database.query("ALTER TABLE pin ADD FOREIGN KEY (name) REFERENCES {table}");
+    let has_warning = || client.warnings().concat().contains("not being removed");
+    assert!(!has_warning());
+
+    database.age_rows("order:0");
+
+    let start = Instant::now();
+    while !has_warning() {
+        assert!(start.elapsed() < Duration::from_secs(120), "no warning");
+        lock_once(&client, "order:1").await;
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}

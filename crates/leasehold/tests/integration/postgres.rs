@@ -558,3 +558,75 @@ async fn diagnosis_warns_of_missing_delete_permission() {
         "{findings:?}"
     );
 }
+
+#[tokio::test]
+async fn permit_counts_beyond_int4_are_edited() {
+    let server = PostgresServer::start();
+    let client = Client::connect(&server.url()).await.unwrap();
+    let bytes = client.semaphore("bytes", u32::MAX).unwrap();
+    let large = bytes.clone().permits(1 << 31);
+    let _small = bytes.acquire().await.unwrap();
+
+    let guard = large.try_acquire().await.unwrap().unwrap();
+
+    assert!(large.try_acquire().await.unwrap().is_none());
+    guard.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn read_lock_is_edited_only_once_it_is_shared() {
+    let server = PostgresServer::start();
+    let client = Client::connect(&server.url()).await.unwrap();
+    server.query(
+        "CREATE TABLE seen (statement text);
+         CREATE FUNCTION see() RETURNS trigger LANGUAGE plpgsql
+           AS 'BEGIN INSERT INTO public.seen VALUES (current_query()); RETURN NULL; END';
+         CREATE TRIGGER see AFTER INSERT ON leasehold.lock EXECUTE FUNCTION see()",
+    );
+    let edits = || server.query("SELECT count(*) FROM seen WHERE statement LIKE '%open_until%'");
+    let lock = client.rw_lock("a").unwrap().read();
+
+    lock.acquire().await.unwrap().release().await.unwrap();
+    let _first = lock.acquire().await.unwrap();
+    assert_eq!(edits(), ["0"]);
+
+    // A request swaps if the connection is busy.
+    for _ in 0..10 {
+        lock.acquire().await.unwrap().release().await.unwrap();
+    }
+    assert_ne!(edits(), ["0"]);
+}
+
+#[cfg(feature = "metrics")]
+#[tokio::test]
+async fn metric_counts_waiters_outside_the_queue() {
+    use std::sync::Arc;
+    let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
+    let handle = recorder.handle();
+    let metrics = leasehold::observers::Metrics::on(Arc::new(recorder));
+    let is_zero = || {
+        handle
+            .render()
+            .contains("\nleasehold_outside_queue_total 0\n")
+    };
+
+    let server = PostgresServer::start();
+    let proxy = Proxy::for_port(server.port());
+    proxy.set_delay(Duration::from_millis(40));
+    let builder = Client::builder().observer(Arc::new(metrics));
+    let client = builder.connect(&proxy_url(&proxy)).await.unwrap();
+    let lock = client.mutex("a").unwrap().local_queue(false);
+    let _guard = lock.acquire().await.unwrap();
+    assert!(lock.try_acquire().await.unwrap().is_none());
+    assert!(is_zero());
+
+    for lock in vec![lock; 40] {
+        tokio::spawn(async move { lock.acquire().await });
+    }
+
+    let start = Stopwatch::start();
+    while is_zero() {
+        assert!(start.elapsed() < Duration::from_secs(60));
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}

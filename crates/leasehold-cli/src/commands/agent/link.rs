@@ -49,6 +49,8 @@ pub struct ConnectedClient {
     warned_about_cooldown: Cell<bool>,
     /// The warnings about the store that the process has not received yet.
     store_warnings: RefCell<Vec<String>>,
+    /// The client's warnings that were added to those. More can appear while it runs.
+    known_warnings: RefCell<Vec<String>>,
 }
 
 impl ConnectedClient {
@@ -67,6 +69,15 @@ impl ConnectedClient {
             .iter()
             .find_map(|guard| self.client.lock_warning(guard.resource()));
         let mut all = self.store_warnings.take();
+
+        let mut known = self.known_warnings.borrow_mut();
+        for warning in self.client.warnings() {
+            if !known.contains(&warning) {
+                known.push(warning.clone());
+                all.push(warning);
+            }
+        }
+
         if let Some(warning) = warning
             && !self.warned_about_name.replace(true)
         {
@@ -214,6 +225,7 @@ impl StoreLink {
         match result {
             Ok(client) => drop(self.connected.set(ConnectedClient {
                 store_warnings: RefCell::new(store.warnings_with(&client)),
+                known_warnings: RefCell::new(client.warnings()),
                 client,
                 mismatches,
                 exits: Rc::default(),

@@ -1,6 +1,5 @@
 //! A simulation of processes with local queues, a store and the messages between them.
 
-mod pool;
 mod random;
 mod scenarios;
 
@@ -56,7 +55,7 @@ struct Process {
     options: QueueOptions,
     queue: LocalQueue<u32, Timeout>,
     waiting: BTreeMap<u32, Ticket>,
-    /// Of a mutex, the last one has the lock. The others were lost, but their tasks have not noticed.
+    /// The last one has the lock. The others were lost, and their tasks have not noticed yet.
     holds: Vec<TaskHold>,
     failed: Vec<(u32, Failed<Timeout>)>,
     lost: Vec<LossReason>,
@@ -367,21 +366,12 @@ impl Simulation {
             .processes
             .iter()
             .flat_map(|process| process.holds.iter().map(move |hold| (process, hold)));
-        let mut holders = Vec::new();
         for (process, hold) in holds.filter(|(_, hold)| !self.ended_early.contains(&hold.claim)) {
-            if process.queue.claim(hold.claim).and_then(Holder::deadline) > Some(self.now) {
-                holders.push(hold);
-            }
-        }
-        let capacity = self.processes[0].options.want.capacity() as usize;
-        assert!(
-            holders.len() < capacity,
-            "too many tasks hold: {holders:?} and {token:?}"
-        );
-
-        // Tasks that hold at the same time learn of their grants in any order.
-        if capacity > 1 {
-            return;
+            let deadline = process.queue.claim(hold.claim).and_then(Holder::deadline);
+            assert!(
+                deadline.is_none_or(|deadline| deadline <= self.now),
+                "two tasks hold: {hold:?} and {token:?}"
+            );
         }
         let largest = self.largest_token;
         assert!(
@@ -415,11 +405,7 @@ impl Process {
     fn new(options: QueueOptions) -> Process {
         Process {
             options,
-            queue: if options.want == PermitRequest::MUTEX {
-                LocalQueue::new(options)
-            } else {
-                LocalQueue::with_pool(options)
-            },
+            queue: LocalQueue::new(options),
             waiting: BTreeMap::new(),
             holds: Vec::new(),
             failed: Vec::new(),

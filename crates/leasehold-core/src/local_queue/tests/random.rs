@@ -31,23 +31,14 @@ impl Rng {
 fn invariants_hold_for_random_event_orders() {
     for seed in 0..SEED_COUNT {
         let reporter = SeedReporter(seed);
-        run_seed(seed, PermitRequest::MUTEX);
-        drop(reporter);
-    }
-}
-
-#[test]
-fn invariants_hold_for_a_pool() {
-    for seed in 0..SEED_COUNT {
-        let reporter = SeedReporter(seed);
-        run_seed(seed, PermitRequest::new(1, 3).unwrap());
+        run_seed(seed);
         drop(reporter);
     }
 }
 
 /// Runs sixty random events, and then checks that each waiting task gets the lock and nothing is
 /// left. The simulation checks the invariants at each event.
-fn run_seed(seed: u64, want: PermitRequest) {
+fn run_seed(seed: u64) {
     let mut rng = Rng(seed);
     let min_hold = ms(rng.below(2) * rng.below(100));
     let renew = if rng.below(4) == 0 {
@@ -55,16 +46,12 @@ fn run_seed(seed: u64, want: PermitRequest) {
     } else {
         Renewal::Auto
     };
-    let policy = HoldPolicy {
-        min_hold,
-        renew,
-        ..HoldPolicy::with_ttl(TTL)
-    };
     let mut sim = Simulation::with_options(
-        &[QueueOptions {
-            want,
-            ..options(policy)
-        }; 2],
+        &[options(HoldPolicy {
+            min_hold,
+            renew,
+            ..HoldPolicy::with_ttl(TTL)
+        }); 2],
     );
     for _ in 0..60 {
         random_step(&mut sim, &mut rng);

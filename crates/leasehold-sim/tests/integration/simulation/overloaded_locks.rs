@@ -101,7 +101,7 @@ fn each_kind_stays_busy_whether_waiters_time_out_or_cancel() {
 }
 
 #[test]
-fn one_long_wait_does_not_let_a_pool_starve_patient_clients() {
+fn one_long_wait_does_not_starve_patient_clients() {
     let [_, mut scenario, _] = stores();
     scenario.round_trip = MS * 20;
     add_requests(&mut scenario, 1, MS * 10, START..SECOND * 14);
@@ -190,7 +190,7 @@ fn busy_client_keeps_its_share_beside_quiet_ones() {
     scenario.round_trip = MS * 20;
     add_requests(&mut scenario, 1, MS * 7, START..SECOND * 16);
     add_requests(&mut scenario, 6, MS * 17, START..SECOND * 16);
-    // Calls of equal length would let every pooled claim wait for the same number of rounds.
+    // Calls of equal length would let every claim wait for the same number of rounds.
     for (job, number) in scenario.jobs.iter_mut().zip(0..) {
         job.work = CALL / 2 + MS * (number * 37 % 100);
     }
@@ -249,7 +249,7 @@ fn client_recovers_from_a_burst_beside_a_long_queue() {
 
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
-fn pool_survives_each_kind_of_fault() {
+fn overloaded_lock_survives_each_kind_of_fault() {
     use FaultKind::{Crash, DelayReplies, DelayRequests, Duplicate, LoseReplies, Partition, Pause};
 
     let [redis, database, _] = stores();

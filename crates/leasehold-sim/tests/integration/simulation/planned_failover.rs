@@ -105,8 +105,8 @@ fn aborted_failovers_cost_no_holder_its_lock() {
 }
 
 #[test]
-fn acquire_continues_after_an_abort_or_five_seconds() {
-    for (length, delay) in [(SECOND, SECOND), (SECOND * 180, SECOND * 5)] {
+fn acquire_continues_if_no_replica_is_promoted() {
+    for (length, delay) in [(MS * 500, MS * 500), (SECOND * 180, SECOND)] {
         let mut scenario = sentinel(0);
         scenario.add_host(Host::default(), [mutex(0, 0), mutex(1, 0)]);
         let start = MS * 900;

@@ -12,6 +12,7 @@ use crate::engines::record::store::{Stored, Write};
 use crate::error::Error;
 use leasehold_core::ResourceName;
 use leasehold_core::table::{Edit, EditAction, LineEdit};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The time since the record's time base.
 const ELAPSED: &str = "(@leasehold_now - time_base)";
@@ -27,15 +28,19 @@ pub(super) async fn execute(
     name: &ResourceName,
     edit: &Edit,
 ) -> Result<Write, Error> {
+    // If `RETURNING` read the log too early, an earlier edit's success must not count for this one.
+    static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
+    let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
+
     // Each combination of several requests would be another statement to prepare.
     let (log, stored) = if session.settings.returns_writes && edit.lines.len() <= 1 {
-        run_prepared(session, name, edit).await?
+        run_prepared(session, name, edit, number).await?
     } else {
-        run_script(session, name, edit).await?
+        run_script(session, name, edit, number).await?
     };
 
     // The log stays empty if the row is new.
-    let has_written = log == "1" || log.is_empty() && !edit.new_record.is_empty();
+    let has_written = log == number.to_string() || log.is_empty() && !edit.new_record.is_empty();
     Ok(Write::of_edit(edit, has_written, stored))
 }
 
@@ -44,9 +49,10 @@ async fn run_prepared(
     session: &Session,
     name: &ResourceName,
     edit: &Edit,
+    number: u64,
 ) -> Result<(String, Stored), Error> {
     let time_base = format!("IF({WRITABLE}, {NOW}, NULL) + LENGTH(@leasehold_log := '')");
-    let template = edit_sql(name, edit, &time_base) + include_str!("sql/returning.sql");
+    let template = edit_sql(name, edit, number, &time_base) + include_str!("sql/returning.sql");
     let (sql, values) = bind_values(&fill(&template, &[("@leasehold_now", NOW), ("{now}", NOW)]));
 
     let rows = match session.run(&sql, values).await {
@@ -64,12 +70,13 @@ async fn run_script(
     session: &Session,
     name: &ResourceName,
     edit: &Edit,
+    number: u64,
 ) -> Result<(String, Stored), Error> {
     const READ_INDEX: usize = 2;
 
     let script = vec![
         put::begin_sql(),
-        inline_values(&edit_sql(name, edit, "@leasehold_now")),
+        inline_values(&edit_sql(name, edit, number, "@leasehold_now")),
         select_sql(&format!("name = {}", literal(name.as_str()))),
         put::READ_LOG.to_owned(),
     ];
@@ -104,17 +111,21 @@ fn deleted_error() -> Error {
     Error::unavailable("the lock's row was deleted").with_unknown_outcome()
 }
 
-fn edit_sql(name: &ResourceName, edit: &Edit, time_base: &str) -> String {
+fn edit_sql(name: &ResourceName, edit: &Edit, number: u64, time_base: &str) -> String {
     let is_open = format!(
         "LOCATE({}, {HEADER}) = 1",
         text(&format!("1 {} e ", edit.capacity))
     );
+    let may_write = format!(
+        "VALUES(version) > version AND IF(body = '', VALUES(body) <> '', IF({is_open}, {}, FALSE))",
+        may_edit(edit)
+    );
     let values = [
         ("{time_base}", time_base),
         ("{name}", &text(name.as_str())),
-        ("{is_open}", &is_open),
+        ("{number}", &integer(number)),
         ("{new_record}", &text(&edit.new_record)),
-        ("{may_edit}", &may_edit(edit)),
+        ("{may_write}", &may_write),
         ("{edited}", &edited_record(edit)),
     ];
     fill(include_str!("sql/edit.sql"), &values)

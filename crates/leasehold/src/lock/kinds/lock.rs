@@ -216,8 +216,7 @@ impl Lock {
     /// resources they only follow the order of the store's grants. If disabled, each acquire has
     /// its own claim in the store's queue, as if it came from another process.
     ///
-    /// A semaphore or read-write lock is never handed off, and its waiters share their claims only
-    /// while many of them time out.
+    /// This only affects mutexes, since several tasks can hold any other lock at once.
     pub fn local_queue(self, enabled: bool) -> Lock {
         self.modify(|spec| spec.use_local_queue = enabled)
     }

@@ -42,6 +42,7 @@ pub(super) struct Instruments {
     in_doubt: Counter,
     recovered: Counter,
     near_max_hold: Counter,
+    outside_queue: Counter,
     waiting: Gauge,
     waiting_for_slot: Gauge,
     held: Gauge,
@@ -98,6 +99,10 @@ impl Instruments {
             near_max_hold: scope.counter(
                 "leasehold_near_max_hold_total",
                 "Holds that passed four fifths of their max_hold",
+            ),
+            outside_queue: scope.counter(
+                "leasehold_outside_queue_total",
+                "Claims that had to wait outside the store's queue",
             ),
             waiting: scope.gauge("leasehold_waiting", Unit::Count, "Attempts now waiting"),
             waiting_for_slot: scope.gauge(
@@ -170,6 +175,7 @@ impl Instruments {
             }
             EventKind::SlotWaitStarted => self.waiting_for_slot.increment(1.0),
             EventKind::SlotWaitEnded => self.waiting_for_slot.decrement(1.0),
+            EventKind::OutsideQueue => self.outside_queue.increment(1),
             EventKind::Renewed => self.renewals.increment(1),
             EventKind::RenewalFailed(error) => self
                 .renewal_failures

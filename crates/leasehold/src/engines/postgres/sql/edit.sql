@@ -46,7 +46,7 @@ WITH put AS (
           FROM (
             -- Step 1 splits the record into lines, each with the index r of its request.
             SELECT lines.*, now, open_until,
-              CASE WHEN kind <> 'i' THEN split_part(line, ' ', 3)::int4 END AS permits,
+              CASE WHEN kind <> 'i' THEN split_part(line, ' ', 3)::int8 END AS permits,
               CASE WHEN kind <> 'w' THEN false WHEN r IS NOT NULL THEN true
                 ELSE split_part(line, ' ', 6)::int8 - now >= split_part(line, ' ', 7)::int8 END AS is_eligible
             FROM (

@@ -40,7 +40,7 @@ impl Claims {
     pub(crate) fn register(&self, claim: ClaimId, name: &ResourceName, want: PermitRequest) {
         self.open().entry(claim).or_insert_with(|| {
             self.locks().add_claim(name, claim);
-            OpenClaim::new(name.clone(), want)
+            OpenClaim::new(name.clone(), want, self.runtime.now())
         });
     }
 
@@ -48,7 +48,9 @@ impl Claims {
     pub(crate) fn remove(&self, claim: ClaimId) -> Option<ResourceName> {
         let mut open = self.open();
         let removed = open.remove(&claim)?;
-        self.locks().remove_claim(&removed.name, claim);
+        let mut locks = self.locks();
+        locks.set_outside(claim, &removed, false);
+        locks.remove_claim(&removed.name, claim);
         Some(removed.name)
     }
 

@@ -7,6 +7,7 @@ use leasehold_core::{Instant, PermitRequest, ResourceName};
 #[derive(Debug)]
 pub(crate) struct OpenClaim {
     pub(super) name: ResourceName,
+    pub(super) arrived_at: Instant,
     pub(crate) want: PermitRequest,
     pub(crate) stage: Stage,
     pub(crate) foreign_queue: ForeignQueue,
@@ -52,9 +53,10 @@ enum KnownRecord {
 }
 
 impl OpenClaim {
-    pub(super) fn new(name: ResourceName, want: PermitRequest) -> OpenClaim {
+    pub(super) fn new(name: ResourceName, want: PermitRequest, arrived_at: Instant) -> OpenClaim {
         OpenClaim {
             name,
+            arrived_at,
             want,
             stage: Stage::Queueing,
             foreign_queue: ForeignQueue::Absent,

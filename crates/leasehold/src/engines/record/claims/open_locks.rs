@@ -1,9 +1,10 @@
 //! The locks for which this client has claims, and their cached records.
 
 use super::cached_record::CachedRecord;
+use super::open_claim::OpenClaim;
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use rustc_hash::FxHashSet;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 #[derive(Debug, Default)]
 pub(crate) struct OpenLocks(HashMap<ResourceName, OpenLock>);
@@ -13,6 +14,8 @@ struct OpenLock {
     claims: FxHashSet<ClaimId>,
     /// The claims whose renewals are queued or under way.
     renewing: FxHashSet<ClaimId>,
+    /// The claims that found the queue full, by their arrival.
+    outside: BTreeSet<(Instant, ClaimId)>,
     cached: Option<CachedRecord>,
 }
 
@@ -54,6 +57,29 @@ impl OpenLocks {
         self.0
             .get(name)
             .is_some_and(|lock| !lock.renewing.is_empty())
+    }
+
+    pub(crate) fn set_outside(&mut self, claim: ClaimId, open: &OpenClaim, is_outside: bool) {
+        let Some(lock) = self.0.get_mut(&open.name) else {
+            return;
+        };
+
+        if is_outside {
+            lock.outside.insert((open.arrived_at, claim));
+        } else {
+            lock.outside.remove(&(open.arrived_at, claim));
+        }
+    }
+
+    pub(crate) fn has_outside_waiters(&self, name: &ResourceName) -> bool {
+        self.0
+            .get(name)
+            .is_some_and(|lock| !lock.outside.is_empty())
+    }
+
+    pub(crate) fn pop_outside_waiter(&mut self, name: &ResourceName) -> Option<ClaimId> {
+        let (_, claim) = self.0.get_mut(name)?.outside.pop_first()?;
+        Some(claim)
     }
 
     /// Caches the record of a lock, if this client has a claim for it and it is in use.

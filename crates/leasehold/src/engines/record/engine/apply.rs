@@ -20,7 +20,7 @@ use crate::engines::record::claims::{CachedRecord, ForeignQueue};
 use crate::engines::record::store::text;
 use crate::engines::record::store::{Change, Notification, RecordStore, Stored, Write};
 use crate::error::Error;
-use leasehold_core::table::{Outcome, Record, RecordReply, Tokens};
+use leasehold_core::table::{EditState, Outcome, Record, RecordReply, Tokens};
 use leasehold_core::{
     Blocker, ClaimId, ClaimReply, Grant, Instant, LeaseSpan, ReleaseReply, RenewReply, ResourceName,
 };
@@ -81,7 +81,7 @@ impl<S: RecordStore> Locks<S> {
 
             let record = text::read(&cached.stored)?;
             match self
-                .attempt(requests, &record, cached, has_conflicted)
+                .attempt(requests, &record, cached, has_conflicted, retry)
                 .await?
             {
                 Attempt::Replied(replies) => return Ok(replies),
@@ -92,6 +92,7 @@ impl<S: RecordStore> Locks<S> {
                 Attempt::Conflict(current, reason) => {
                     cached = current;
                     has_conflicted = true;
+                    self.report_conflict(requests, &record);
 
                     let is_open = self.is_open(&cached.stored);
                     if is_open && attempt + 1 >= CONTENDED_ATTEMPTS {
@@ -109,6 +110,24 @@ impl<S: RecordStore> Locks<S> {
         }
 
         Ok(Vec::new())
+    }
+
+    /// Tells the overload detector that a swap of `record` has failed.
+    fn report_conflict(&self, requests: &[Request], record: &Record) {
+        let name = &requests[0].resource;
+
+        // A restricted claim that loses a swap has lost the race for a free permit.
+        if !record.places.is_empty() || self.is_restricted(&requests[0]) {
+            self.overloads().on_busy(name, self.runtime.now());
+        }
+
+        let is_withdrawal = |request: &Request| {
+            matches!(request.operation, Operation::Release(_))
+                && self.claims.awaits_grant(request.claim)
+        };
+        if requests.iter().any(is_withdrawal) {
+            self.overloads().on_wasted_write(name, &self.runtime);
+        }
     }
 
     /// Waits until this client may write, and returns the record as of then.
@@ -142,23 +161,26 @@ impl<S: RecordStore> Locks<S> {
         before: &Record,
         cached: CachedRecord,
         has_conflicted: bool,
+        retry: Retry,
     ) -> Result<Attempt, Error> {
         let name = &requests[0].resource;
         let version = cached.stored.version;
 
-        let is_edited = self.has_edited_queue(before, &cached.stored);
-        if !is_edited && self.needs_sample(before, &requests[0]) {
+        if self.needs_sample(before, &requests[0]) {
             return Ok(Attempt::Outdated(self.load(name).await?));
         }
 
         let update = Update::new(before.clone(), requests, &cached, |record, request| {
             // A waiter that has no time for another conflict gets its reply without a write.
             let gives_up = has_conflicted && self.is_out_of_time(request);
-            self.admits(record, cached.stored.now, request, is_edited) && !gives_up
+            self.admits(record, cached.stored.now, request) && !gives_up
         });
 
+        let has_paused = retry == Retry::AfterPause
+            && matches!(cached.stored.edit_state(), EditState::Paused(_));
         let step = next_step(StepFacts {
-            changes_record: update.record != *before,
+            // Only a swap ends a pause early.
+            changes_record: update.record != *before || has_paused,
             is_cached: !cached.slack.is_zero(),
             is_open: self.is_open(&cached.stored),
             prefers_swap: prefers_swap(requests, &cached.stored),
@@ -172,7 +194,7 @@ impl<S: RecordStore> Locks<S> {
                     self.make_replies(update, requests, version),
                 ));
             }
-            Step::Edit => match self.edit_record(requests, before).await? {
+            Step::Edit => match self.edit_update(requests, before, &update).await? {
                 EditOutcome::Executed(replies) => return Ok(Attempt::Replied(replies)),
                 EditOutcome::Rejected(current) if current.stored.version != version => {
                     return Ok(Attempt::Outdated(current));
@@ -187,6 +209,33 @@ impl<S: RecordStore> Locks<S> {
             ControlFlow::Break(replies) => Attempt::Replied(replies),
             ControlFlow::Continue(current) => Attempt::Conflict(current, reason),
         })
+    }
+
+    /// Sends the admitted requests as an edit. Those that were turned away keep their replies.
+    async fn edit_update(
+        &self,
+        requests: &[Request],
+        before: &Record,
+        update: &Update,
+    ) -> Result<EditOutcome, Error> {
+        let admitted: Vec<Request> = (0..update.replies.len())
+            .filter(|index| !update.turned_away.contains(index))
+            .map(|index| requests[index].clone())
+            .collect();
+
+        if admitted.is_empty() {
+            return Ok(EditOutcome::Unsupported);
+        }
+
+        let mut outcome = self.edit_record(&admitted, before).await?;
+        if let EditOutcome::Executed(replies) = &mut outcome {
+            for &index in &update.turned_away {
+                if index <= replies.len() {
+                    replies.insert(index, update.replies[index].into());
+                }
+            }
+        }
+        Ok(outcome)
     }
 
     /// Replaces `cached` by the updated record. Ends with the replies, or continues with the current
@@ -208,10 +257,6 @@ impl<S: RecordStore> Locks<S> {
         let sent_at = self.runtime.now();
         let write = self.write(name, &cached.stored, &text, &messages).await?;
 
-        if is_crowded_by_old_clients(&update.record, &text) {
-            self.claims.events.old_client(requests[0].claim);
-        }
-
         let version = match write {
             Write::Done(version) => version,
             // Only a `create` with a queue entry appends, and this file passes none. So here and
@@ -221,7 +266,7 @@ impl<S: RecordStore> Locks<S> {
                 return Ok(ControlFlow::Continue(current));
             }
         };
-        self.rtt.add_sample(self.runtime.now().since(sent_at));
+        self.rtt.add_write(sent_at, self.runtime.now());
 
         // Version 0 means that this write created the record. That one cannot be cached: its times
         // count from the write, and the client does not know the store's time of that write.
@@ -331,7 +376,9 @@ impl<S: RecordStore> Locks<S> {
         }
         for claim in update.released_holds {
             if self.claims.awaits_grant(claim) {
-                self.claims.events.missed_grant(claim);
+                // Without notifications, only its withdrawal reveals a waiter's late grant.
+                self.overloads()
+                    .on_wasted_write(&requests[0].resource, &self.runtime);
             }
         }
 
@@ -376,7 +423,7 @@ impl<S: RecordStore> Locks<S> {
 
             if self.is_open(&stored) {
                 let now = self.runtime.now();
-                self.rtt.add_sample(now.since(sent_at));
+                self.rtt.add_read(now.since(sent_at));
                 self.contention.on_conflict(name, now, self.rtt.estimate());
                 let current = CachedRecord::from_reply(stored, (sent_at, now));
                 stored = self.pause_edits(name, current, Instant::FAR).await?.stored;
@@ -435,15 +482,6 @@ impl<S: RecordStore> Locks<S> {
             )
             .await
     }
-}
-
-/// True if so many waiters of a shared lock belong to old clients that these keep swapping its record.
-fn is_crowded_by_old_clients(record: &Record, text: &str) -> bool {
-    const MIN_WAITERS: usize = 6;
-
-    record.capacity > 1
-        && record.places.len() >= MIN_WAITERS
-        && text::ClientLines::new(text, "").count_old_waiters(record) >= MIN_WAITERS
 }
 
 /// Converts a reply, and resolves its tokens against `base`, the version of the write.

@@ -1,7 +1,8 @@
-//! Remembers the shared locks on which swaps have recently failed several times in a row.
+//! Remembers the semaphores and read-write locks on which this client has recently met other claims.
 
 use crate::runtime::Unpoisoned;
 use leasehold_core::{Instant, ResourceName};
+use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -14,7 +15,7 @@ pub(super) const MAX_DELAY_ROUND_TRIPS: u32 = 3;
 
 const CONFLICT_TTL: Duration = Duration::from_secs(5);
 
-/// The last conflict of each lock, newest first.
+/// The locks whose swaps have failed several times in a row, with their last conflict, newest first.
 #[derive(Debug, Default)]
 pub(super) struct Contention(Mutex<VecDeque<(ResourceName, Instant)>>);
 
@@ -38,5 +39,30 @@ impl Contention {
         conflicts
             .iter()
             .any(|(other, at)| other == name && now.since(*at) < CONFLICT_TTL)
+    }
+}
+
+/// When each lock was last found in use by another claim.
+#[derive(Debug, Default)]
+pub(super) struct SharedLocks(Mutex<FxHashMap<ResourceName, Instant>>);
+
+impl SharedLocks {
+    const TTL: Duration = Duration::from_secs(60);
+    const MAX_LEN: usize = 4096;
+
+    pub(super) fn insert(&self, name: &ResourceName, now: Instant) {
+        let mut locks = self.0.locked();
+        // A forgotten lock only costs its next claim another request.
+        if locks.len() == Self::MAX_LEN {
+            locks.clear();
+        }
+        locks.insert(name.clone(), now);
+    }
+
+    pub(super) fn contains(&self, name: &ResourceName, now: Instant) -> bool {
+        self.0
+            .locked()
+            .get(name)
+            .is_some_and(|at| now.since(*at) < Self::TTL)
     }
 }

@@ -16,7 +16,7 @@ pub(super) fn line_of(request: &Request, capacity: u32, permits: Option<u32>) ->
         (Operation::Claim(options), _) if !request.want.is_other_kind(capacity) => {
             no = options.no;
             match permits {
-                None if options.first && options.wait => EditAction::Join,
+                None if options.wait => EditAction::Join,
                 None if options.first => EditAction::Try,
                 Some(permits) if permits == wanted && options.wait => EditAction::Repeat,
                 _ => return None,

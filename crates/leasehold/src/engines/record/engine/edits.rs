@@ -32,6 +32,10 @@ impl<S: RecordStore> Locks<S> {
             return Ok(EditOutcome::NotSent);
         };
 
+        if requests.iter().any(|request| self.must_read_first(request)) {
+            return Ok(EditOutcome::NotSent);
+        }
+
         let lines = {
             let claims = self.claims.open();
             let line_of =
@@ -72,6 +76,9 @@ impl<S: RecordStore> Locks<S> {
         let is_promising = match line.action {
             // A lone holder's swap is as fast, and keeps the record open for another TTL.
             EditAction::Renew => open.uncontended().is_none(),
+            EditAction::Leave if open.uncontended().is_some() => {
+                !self.expects_no_other_claim(&request.resource)
+            }
             _ if open.foreign_queue != ForeignQueue::Absent => false,
             EditAction::Repeat => {
                 self.edit_support == EditSupport::HoldersAndWaiters && !open.is_outside_queue()
@@ -87,11 +94,12 @@ impl<S: RecordStore> Locks<S> {
         requests: &[Request],
         record: &Record,
     ) -> Result<EditOutcome, Error> {
-        let has_room = record.places.len() < S::QUEUE_LIMIT.max_len;
+        self.mark_shared(&requests[0].resource);
+
         let line_of = |request: &Request| {
             let line =
                 edit_plan::line_of(request, record.capacity, record.permits_of(request.claim))?;
-            (line.matches(record) && (has_room || line.action != EditAction::Join)).then_some(line)
+            line.matches(record).then_some(line)
         };
 
         let lines = edit_plan::combine(requests.iter().map_while(line_of));
@@ -125,15 +133,20 @@ impl<S: RecordStore> Locks<S> {
         edit.new_record = self.new_record(requests, &edit).unwrap_or_default();
 
         let sent_at = self.runtime.now();
-        let Some(write) = self
-            .store
-            .edit(name, &edit, self.max_edit_delay(name))
-            .await?
-        else {
+        let Some(write) = self.write_edit(name, &edit).await? else {
             return Ok(EditOutcome::NotSent);
         };
         let request_window = (sent_at, self.runtime.now());
-        self.rtt.add_sample(request_window.1.since(sent_at));
+        match write {
+            Write::Conflict(_) => self.rtt.add_read(request_window.1.since(sent_at)),
+            _ => self.rtt.add_write(sent_at, request_window.1),
+        }
+
+        if let Write::Appended(stored) | Write::Conflict(stored) = &write
+            && !stored.text.is_empty()
+        {
+            self.mark_shared(name);
+        }
 
         let replies = match write {
             Write::Conflict(stored) => {
@@ -169,6 +182,28 @@ impl<S: RecordStore> Locks<S> {
             }
         };
         Ok(EditOutcome::Executed(replies))
+    }
+
+    /// Takes a lock that is probably free with the store's cheapest write.
+    async fn write_edit(&self, name: &ResourceName, edit: &Edit) -> Result<Option<Write>, Error> {
+        if self.expects_no_other_claim(name) && !edit.new_record.is_empty() {
+            return self
+                .store
+                .create(name, &edit.new_record, "")
+                .await
+                .map(Some);
+        }
+        self.store.edit(name, edit, self.max_edit_delay(name)).await
+    }
+
+    fn expects_no_other_claim(&self, name: &ResourceName) -> bool {
+        S::HAS_COSTLY_EDITS && !self.shared_locks.contains(name, self.runtime.now())
+    }
+
+    fn mark_shared(&self, name: &ResourceName) {
+        if S::HAS_COSTLY_EDITS {
+            self.shared_locks.insert(name, self.runtime.now());
+        }
     }
 
     /// The record that these requests make of a free lock, if they are new claims of one kind.
@@ -217,9 +252,7 @@ impl<S: RecordStore> Locks<S> {
                 open.set_uncontended(None);
                 if matches!(reply, Reply::Claim(Ok(ClaimReply::Queued(_)))) {
                     open.requested_at = Some(sent_at);
-                    open.set_admitted(
-                        record.waiters_before(store_now, line.claim) < S::QUEUE_LIMIT.max_len,
-                    );
+                    open.set_admitted(self.may_stay(record, store_now, request));
                 }
             }
             if matches!(request.operation, Operation::Claim(options) if options.first)

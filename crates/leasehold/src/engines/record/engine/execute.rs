@@ -179,6 +179,7 @@ impl<S: RecordStore> Locks<S> {
             options,
             terms,
             idle_for: last.map(|last| now.since(last)),
+            must_read_first: self.must_read_first(request),
             must_store_place: self.must_store_place(request, now),
             store_appends_heartbeats: terms.ttl <= S::MAX_APPEND_TTL && self.store.notifies(),
         };
@@ -199,7 +200,6 @@ impl<S: RecordStore> Locks<S> {
             }
             Write::Appended(stored) => stored,
         };
-        self.rtt.add_sample(self.runtime.now().since(now));
 
         // In this store, appended requests expire, and the waiter's position with its first one. So
         // remember when that one was sent, for `must_store_place`. Forget it once `token_base` has
@@ -258,6 +258,9 @@ impl<S: RecordStore> Locks<S> {
 
         let sent_at = self.runtime.now();
         let write = self.store.create(name, &text, &entry).await?;
+        if !matches!(write, Write::Conflict(_)) {
+            self.rtt.add_write(sent_at, self.runtime.now());
+        }
         if let Write::Done(version) = write {
             self.cache_hold(
                 params.claim,
@@ -281,12 +284,7 @@ impl<S: RecordStore> Locks<S> {
         // A waiter beyond the queue limit does not compact the record. It will not refresh its
         // entry either, which then expires. `knows_waiter` is false if the appended line is not
         // enough for other clients to serve this waiter.
-        let is_admitted = self.admits(
-            &record,
-            stored.now,
-            request,
-            self.has_edited_queue(&record, stored),
-        );
+        let is_admitted = self.admits(&record, stored.now, request);
         let must_compact = needs_compaction && is_admitted;
         if must_compact || !record.knows_waiter(params.claim, params.want) {
             return Ok(None);
@@ -388,7 +386,10 @@ impl<S: RecordStore> Locks<S> {
         };
 
         match self.store.swap(&request.resource, change).await? {
-            Write::Done(_) => Ok(vec![Reply::Release(Ok(ReleaseReply::Released))]),
+            Write::Done(_) => {
+                self.rtt.add_write(sent_at, self.runtime.now());
+                Ok(vec![Reply::Release(Ok(ReleaseReply::Released))])
+            }
             Write::Appended(stored) | Write::Conflict(stored) => {
                 self.apply_one(request, Some((stored, sent_at))).await
             }

@@ -1,7 +1,8 @@
 //! The state that all parts of one client's engine share.
 
-use super::contention::Contention;
+use super::contention::{Contention, SharedLocks};
 use super::rtt::RttEstimator;
+use crate::engine::overload::Overloads;
 use crate::engine::{Context, Inspection, Operation, Reply, Request};
 use crate::engines::record::claims::{CachedRecord, Claims, UncontendedHold};
 use crate::engines::record::store::text::{self, ClientLines};
@@ -25,6 +26,7 @@ pub(super) struct Locks<S> {
     pub(super) rtt: RttEstimator,
     pub(super) edit_support: EditSupport,
     pub(super) contention: Contention,
+    pub(super) shared_locks: SharedLocks,
 }
 
 impl<S: RecordStore> Locks<S> {
@@ -39,7 +41,12 @@ impl<S: RecordStore> Locks<S> {
             rtt: RttEstimator::default(),
             edit_support,
             contention: Contention::default(),
+            shared_locks: SharedLocks::default(),
         }
+    }
+
+    pub(super) fn overloads(&self) -> &Overloads {
+        self.claims.events.overloads()
     }
 
     /// Returns the text of a record that is to replace `old_text`. Its times count from `now`.
@@ -98,7 +105,7 @@ impl<S: RecordStore> Locks<S> {
     pub(super) async fn load(&self, name: &ResourceName) -> Result<CachedRecord, Error> {
         let sent_at = self.runtime.now();
         let stored = self.store.load(name).await?;
-        self.rtt.add_sample(self.runtime.now().since(sent_at));
+        self.rtt.add_read(self.runtime.now().since(sent_at));
 
         Ok(CachedRecord::from_reply(
             stored,

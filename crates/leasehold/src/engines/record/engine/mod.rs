@@ -250,7 +250,9 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.shared.locks.store.warnings()
+        let mut warnings = self.shared.locks.store.warnings();
+        warnings.extend(self.shared.sweeper.warning());
+        warnings
     }
 
     fn lock_warning(&self, resource: &ResourceName) -> Option<String> {
@@ -310,15 +312,19 @@ impl<S: RecordStore> Shared<S> {
     /// in flight are sent together.
     async fn process_queue(self: Arc<Self>, name: ResourceName) {
         let mut requests = Vec::new();
+        let mut is_store_up = false;
         while self.take_requests(&name, &mut requests) {
             let replies = self.execute(&requests).await;
+            is_store_up = replies.iter().any(is_success);
             for (request, reply) in requests.drain(..replies.len()).zip(replies) {
                 self.confirm_and_reply(request, reply);
             }
         }
 
         self.idle.notify_waiters();
-        self.sweeper.run(&self.locks, &name).await;
+        if is_store_up {
+            self.sweeper.run(&self.locks, &name).await;
+        }
     }
 
     /// Adds the newly submitted requests for `name`. Returns false if there is none to execute.
@@ -450,6 +456,10 @@ impl<S: RecordStore> Shared<S> {
             if is_grant(&reply) {
                 open.mark_granted();
             }
+            self.locks
+                .claims
+                .locks()
+                .set_outside(request.claim, open, open.is_outside_queue());
 
             // A claim in the foreign queue is notified only if the holder is a Leasehold mutex,
             // which the reply shows by naming its claim. The release of another library's lock
@@ -482,6 +492,9 @@ impl<S: RecordStore> Shared<S> {
                 .spawn(async move { shared.poller.run(&shared.locks).await });
         }
 
+        if matches!(reply, Reply::Release(Ok(_))) {
+            self.locks.refill_queue(&request);
+        }
         self.locks.claims.events.send(request.reply_event(reply));
     }
 }

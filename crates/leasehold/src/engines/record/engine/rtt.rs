@@ -1,36 +1,101 @@
-//! Measures how long a request to the store takes.
+//! Measures how long a write to the store takes.
 
 use crate::runtime::Unpoisoned;
+use leasehold_core::Instant;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// Estimates the round-trip time (RTT) to the store. Holds the estimate and the number of samples.
+/// Fewer samples mean little, since a client's first requests may also connect or prepare statements.
+pub(super) const MIN_SAMPLES: u32 = 3;
+
+/// An estimate falls at once, but one slow request raises it only by this share.
+const GROWTH_PER_SAMPLE: f64 = 1.0 / 16.0;
+
+/// A waiter writes rarely, and must still notice slow commits soon. So a write after this long can
+/// double the estimate.
+const DOUBLING_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Estimates the round-trip time (RTT) of a write, including its commit.
 #[derive(Debug, Default)]
-pub(super) struct RttEstimator(Mutex<(Duration, u32)>);
+pub(super) struct RttEstimator(Mutex<Estimates>);
+
+#[derive(Debug, Default)]
+struct Estimates {
+    writes: Estimate,
+    last_write_at: Option<Instant>,
+    /// Includes the reads, and stands in until there are enough writes.
+    requests: Estimate,
+}
+
+#[derive(Debug, Default)]
+struct Estimate {
+    value: Duration,
+    samples: u32,
+}
 
 impl RttEstimator {
-    /// The estimate falls at once but rises slowly, since one slow request means little.
-    pub(super) fn add_sample(&self, sample: Duration) {
-        let (estimate, samples) = &mut *self.0.locked();
-        *estimate = if *samples == 0 {
-            sample
-        } else {
-            sample.min(*estimate + *estimate / 16)
-        };
-        *samples = samples.saturating_add(1);
+    /// Records a request that has written nothing.
+    pub(super) fn add_read(&self, sample: Duration) {
+        self.0.locked().requests.add(sample, GROWTH_PER_SAMPLE);
     }
 
-    /// Lowers the estimate to the duration of a call that may have taken several round trips.
+    pub(super) fn add_write(&self, sent_at: Instant, now: Instant) {
+        let mut estimates = self.0.locked();
+        let previous = estimates.last_write_at.replace(now).unwrap_or(now);
+        let growth = now.since(previous).div_duration_f64(DOUBLING_INTERVAL);
+
+        let sample = now.since(sent_at);
+        estimates
+            .writes
+            .add(sample, growth.clamp(GROWTH_PER_SAMPLE, 1.0));
+        estimates.requests.add(sample, GROWTH_PER_SAMPLE);
+    }
+
+    /// Records a call that has written nothing, and may have taken several round trips.
     pub(super) fn add_upper_bound(&self, bound: Duration) {
-        let (estimate, _) = &mut *self.0.locked();
-        *estimate = bound.min(*estimate);
+        let requests = &mut self.0.locked().requests;
+        requests.value = bound.min(requests.value);
     }
 
     pub(super) fn samples(&self) -> u32 {
-        self.0.locked().1
+        self.0.locked().requests.samples
     }
 
     pub(super) fn estimate(&self) -> Duration {
-        self.0.locked().0
+        let estimates = self.0.locked();
+        if estimates.writes.samples < MIN_SAMPLES {
+            return estimates.requests.value;
+        }
+        estimates.writes.value
+    }
+}
+
+impl Estimate {
+    fn add(&mut self, sample: Duration, max_growth: f64) {
+        self.value = if self.samples == 0 {
+            sample
+        } else {
+            sample.min(self.value.mul_f64(1.0 + max_growth))
+        };
+        self.samples = self.samples.saturating_add(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fast_reads_do_not_hide_slow_commits() {
+        let millis = Duration::from_millis;
+        let rtt = RttEstimator::default();
+
+        for (heartbeat, write_ms) in (0..).zip([1, 20, 20, 20, 20, 20]) {
+            let sent_at = Instant::from_nanos(0) + millis(2000) * heartbeat;
+            rtt.add_write(sent_at, sent_at + millis(write_ms));
+            rtt.add_read(millis(1));
+        }
+
+        assert_eq!(rtt.estimate(), millis(20));
     }
 }

@@ -15,9 +15,9 @@ use crate::error::Error;
 use crate::runtime::{Runtime, Unpoisoned};
 use futures_util::future::join_all;
 use leasehold_core::table::Tokens;
-use leasehold_core::{Instant, ResourceName};
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use leasehold_core::{Instant, RequestError, ResourceName};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 /// Generous, since a page that always timed out would never be cleared.
@@ -46,6 +46,9 @@ const MAX_SCANNED: usize = 4096;
 /// The most expired records that are emptied at once. These writes share the locks' batches.
 const MAX_BATCHED_WRITES: usize = 256;
 
+/// After so many failed sweeps in a row, the client warns.
+const MAX_FAILURES: u32 = 5;
+
 #[derive(Debug, Default)]
 pub(super) struct Sweeper {
     /// `None` before the first sweep.
@@ -53,6 +56,8 @@ pub(super) struct Sweeper {
     /// Locked while old records are being removed.
     removal: tokio::sync::Mutex<()>,
     is_stopped: AtomicBool,
+    failures: AtomicU32,
+    warning: OnceLock<String>,
 }
 
 /// When and where the next sweep starts.
@@ -79,8 +84,7 @@ struct SweptPage {
 }
 
 impl Sweeper {
-    /// Sweeps if a sweep is due, after a request for `name`. Ignores errors, since the requests
-    /// report them too.
+    /// Sweeps if a sweep is due, after a successful request for `name`.
     pub(super) async fn run<S: RecordStore>(&self, locks: &Locks<S>, name: &ResourceName) {
         let Some(interval) = S::SWEEP_INTERVAL else {
             return;
@@ -105,6 +109,11 @@ impl Sweeper {
             let started = runtime.now();
             let sweep = self.sweep_page(locks, &schedule.after, &mut sizes);
             let result = Runtime::timeout(PAGE_TIMEOUT, sweep).await;
+            match &result {
+                Some(Ok(_)) => {}
+                Some(Err(error)) => self.on_failure(error),
+                None => self.on_failure(&Error::unanswered()),
+            }
 
             // A page that has timed out is repeated later. An error ends the pass.
             let now = runtime.now();
@@ -119,6 +128,23 @@ impl Sweeper {
         }
 
         *self.schedule.locked() = Some(schedule);
+    }
+
+    fn on_failure(&self, error: &Error) {
+        if self.failures.fetch_add(1, Ordering::Relaxed) + 1 < MAX_FAILURES {
+            return;
+        }
+
+        self.warning.get_or_init(|| {
+            let warning = format!("the records of unused locks are not being removed, so the store keeps growing: {error}");
+            #[cfg(feature = "tracing")]
+            tracing::warn!(target: "leasehold", "{warning}");
+            warning
+        });
+    }
+
+    pub(super) fn warning(&self) -> Option<String> {
+        self.warning.get().cloned()
     }
 
     /// Prevents further sweeps, and waits for a removal in progress. Otherwise processes that exit
@@ -163,6 +189,14 @@ impl Sweeper {
         let removed = self
             .remove_old(locks, &page.records, &mut sizes.removal)
             .await;
+        if removed.is_ok() {
+            self.failures.store(0, Ordering::Relaxed);
+        }
+        // A record that cannot be removed must not keep the pass from the next page.
+        let removed = removed
+            .inspect_err(|error| self.on_failure(error))
+            .unwrap_or(0);
+
         let emptied = empty_expired(locks, &page.records, &mut sizes.emptying).await;
         Ok(SweptPage {
             next: page.next,
@@ -176,7 +210,7 @@ impl Sweeper {
         locks: &Locks<S>,
         records: &[(String, Stored)],
         pace: &mut Pace,
-    ) -> usize {
+    ) -> Result<usize, Error> {
         let is_old = |stored: &Stored| {
             stored.text.is_empty() && stored.now.since(stored.time_base) >= FREE_RECORD_TTL
         };
@@ -191,10 +225,7 @@ impl Sweeper {
         let mut rest = &old[..];
         while let Some(chunk) = pace.next_chunk(&mut rest) {
             let started = locks.runtime.now();
-            // A record that cannot be removed must not keep the pass from the next page.
-            if locks.store.remove(chunk).await.is_err() {
-                break;
-            }
+            locks.store.remove(chunk).await?;
             pace.on_written(chunk.len(), locks.runtime.now().since(started));
             removed += chunk.len();
 
@@ -202,7 +233,7 @@ impl Sweeper {
                 break;
             }
         }
-        removed
+        Ok(removed)
     }
 }
 

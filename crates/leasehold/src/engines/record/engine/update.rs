@@ -12,6 +12,9 @@ pub(super) struct Update {
     pub(super) record: Record,
     /// The replies to a prefix of the requests.
     pub(super) replies: Vec<RecordReply>,
+    /// The indexes of the requests without a line to edit: waiters that were not admitted, and
+    /// their withdrawals.
+    pub(super) turned_away: Vec<usize>,
     /// The grants to other claims.
     pub(super) grants: Vec<Grant>,
     pub(super) revoked: Vec<ClaimId>,
@@ -52,14 +55,17 @@ impl Update {
                 && !admits(record, request)
                 && let Some(reply) = reply_without_write(record, now, request, &padded)
             {
+                update.turned_away.push(update.replies.len());
                 update.replies.push(RecordReply::Claim(reply));
                 continue;
             }
 
-            if matches!(request.operation, Operation::Release(_))
-                && record.holds.iter().any(|hold| hold.claim == request.claim)
-            {
-                update.released_holds.push(request.claim);
+            if matches!(request.operation, Operation::Release(_)) {
+                if record.holds.iter().any(|hold| hold.claim == request.claim) {
+                    update.released_holds.push(request.claim);
+                } else if record.permits_of(request.claim).is_none() && cached.slack.is_zero() {
+                    update.turned_away.push(update.replies.len());
+                }
             }
 
             let Outcome {

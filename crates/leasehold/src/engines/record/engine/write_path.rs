@@ -18,6 +18,8 @@ pub(super) struct ClaimFacts {
     pub(super) terms: LeaseTerms,
     /// The time since its last request, if that is known to have left a queue entry.
     pub(super) idle_for: Option<Duration>,
+    /// True if it may join only a short queue.
+    pub(super) must_read_first: bool,
     /// True if its position depends on an appended request that expires soon.
     pub(super) must_store_place: bool,
     /// False if waiters poll for their grants, since each append makes other clients' swaps conflict.
@@ -26,6 +28,9 @@ pub(super) struct ClaimFacts {
 
 impl ClaimFacts {
     pub(super) fn write_path(self) -> WritePath {
+        if self.must_read_first {
+            return WritePath::Swap;
+        }
         if self.options.first {
             return WritePath::Create;
         }
@@ -82,6 +87,7 @@ mod tests {
                     place_margin: seconds(2),
                 },
                 idle_for: idle_for.map(seconds),
+                must_read_first: false,
                 must_store_place,
                 store_appends_heartbeats,
             };

@@ -54,6 +54,10 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     /// requests. Hand-offs then take fewer round trips.
     const HAS_CHEAP_CONFLICTS: bool = false;
 
+    /// True if an edit costs the server so much more than a swap that only a lock with several
+    /// claims is worth it.
+    const HAS_COSTLY_EDITS: bool = false;
+
     /// True if tokens increase across all locks, and not only from grant to grant of one lock.
     const ONE_TOKEN_ORDER: bool = true;
 

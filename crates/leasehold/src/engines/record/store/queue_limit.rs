@@ -11,6 +11,9 @@ pub(crate) struct QueueLimit {
 }
 
 impl QueueLimit {
+    /// No store is so slow that it admits fewer.
+    pub(crate) const MIN_LEN: usize = 2;
+
     /// For databases. A record has about 170 bytes for each waiter.
     pub(crate) const DATABASE: QueueLimit = QueueLimit {
         trips_per_waiter: 4,
@@ -34,7 +37,7 @@ impl QueueLimit {
 
         // A short TTL has a short heartbeat interval, which would leave room for no waiter. Admit 2
         // to 8 anyway, so that a few waiters keep their order.
-        let min_len = trips_in(Duration::from_secs(1)).clamp(2, 8);
+        let min_len = trips_in(Duration::from_secs(1)).clamp(Self::MIN_LEN as u128, 8);
         (trips_in(heartbeat / self.trips_per_waiter).max(min_len) as usize).min(self.max_len)
     }
 }

@@ -22,7 +22,7 @@ pub(crate) fn client_line(client: u64, info: &ClientInfo) -> String {
 /// Starts the JSON of a client that edits. Earlier versions ignore the field.
 const EDITS_MARK: &str = r#"{"edits":1,"#;
 
-/// Starts the JSON of any other client after version 0.6.0.
+/// Starts the JSON of any other client. Version 0.7.0 takes one without a mark for an older one.
 const NO_EDITS_MARK: &str = r#"{"edits":0,"#;
 
 /// Like [`client_line`], but says whether the client edits records, and pauses edits for its swaps.
@@ -79,19 +79,6 @@ impl<'a> ClientLines<'a> {
                 .filter_map(|line| Some((read_line(line)?.0, line)))
                 .collect(),
         )
-    }
-
-    /// Counts the waiters whose clients have version 0.6.0 or earlier.
-    pub(crate) fn count_old_waiters(&self, record: &Record) -> usize {
-        let is_old = |client: &u64| {
-            let line = self.0.get(client).and_then(|line| read_line(line));
-            line.is_some_and(|(_, json)| {
-                !json.starts_with(EDITS_MARK) && !json.starts_with(NO_EDITS_MARK)
-            })
-        };
-
-        let clients = record.places.iter().map(|entry| entry.claim.client());
-        clients.filter(is_old).count()
     }
 
     /// False if the record names a client whose swaps would never succeed among edits.

@@ -206,6 +206,13 @@ impl Locks {
         if self.notifications.are_delivered() {
             call = call.skippable();
         }
+        if let Some(turns) = self
+            .events
+            .overloads()
+            .turn_limit(&request, self.runtime.now())
+        {
+            call = call.with_queue_limit(turns);
+        }
 
         let script = Script::new(request, conn, call, on_claim_reply);
         let by_source = false;

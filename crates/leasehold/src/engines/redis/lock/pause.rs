@@ -29,7 +29,8 @@ struct DelayedRequest {
 
 impl Locks {
     pub(super) fn current_failover(&self) -> Option<Failover> {
-        self.servers.failovers()?.current(self.runtime.now())
+        let failover = self.servers.failovers()?.current(self.runtime.now());
+        failover.filter(|failover| !failover.is_stuck)
     }
 
     /// Keeps the request for later if a failover is in progress. Otherwise returns it.

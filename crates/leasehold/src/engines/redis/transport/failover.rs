@@ -26,6 +26,9 @@ pub(super) const CHANNELS: [&str; 3] = ["+switch-master", SELECTED, ABORTED];
 /// Sentinel aborts only after its `failover-timeout`, which is three minutes by default.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A replica that still has its old role after so long will probably not be promoted.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(1);
+
 const ROLE_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// A failover whose new primary this client has not reached yet.
@@ -34,6 +37,8 @@ pub(crate) struct Failover {
     pub(crate) began_at: Instant,
     /// True once the replica has called itself a primary. Writes to the old one are then lost.
     pub(crate) is_promoted: bool,
+    /// True while the replica says that its promotion is overdue. Requests then continue.
+    pub(crate) is_stuck: bool,
     old_primary: Address,
     replica: Address,
 }
@@ -100,6 +105,7 @@ impl FailoverTracker {
         state.failover = Some(Failover {
             began_at: now,
             is_promoted: false,
+            is_stuck: false,
             old_primary,
             replica,
         });
@@ -135,11 +141,15 @@ impl FailoverTracker {
             let role = read_role(&replica, &mut connection, watch, deadline);
             let role = runtime.timeout_at(deadline, role).await.flatten();
 
-            if role.as_deref() == Some("master")
-                && let Some(current) = &mut self.0.locked().failover
+            if let Some(current) = &mut self.0.locked().failover
+                && is_same(current)
             {
-                current.is_promoted |= is_same(current);
-                return;
+                let is_overdue = runtime.now().since(current.began_at) >= PROMOTION_TIMEOUT;
+                current.is_stuck = is_overdue && role.as_deref() == Some("replica");
+                current.is_promoted = role.as_deref() == Some("master");
+                if current.is_promoted {
+                    return;
+                }
             }
             runtime.sleep(ROLE_POLL_INTERVAL).await;
         }

@@ -1,0 +1,46 @@
+//! Generated overloads: holders keep their locks, and the lock stays busy for all clients.
+
+use leasehold_sim::Overload;
+
+fn assert_promises(seeds: impl IntoIterator<Item = u64>) {
+    let mut failures = Vec::new();
+    for workload in seeds.into_iter().map(Overload::generate) {
+        let broken = workload.check();
+        if !broken.is_empty() {
+            failures.push(format!("{workload:?}: {broken:#?}"));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// A semaphore in a polled database, and a mutex with slow commits.
+#[test]
+fn overloaded_locks_keep_their_promises() {
+    assert_promises([2, 22]);
+}
+
+#[test]
+#[ignore = "run by `cargo xtask test --long`"]
+fn many_overloaded_locks_keep_their_promises() {
+    assert_promises(0..40);
+}
+
+#[test]
+fn checker_notices_a_timeout_that_allows_no_grant() {
+    let workload = Overload::generate(22);
+    let hopeless = Overload {
+        clients: 5,
+        round_trip: workload.timeout * 2,
+        commit_latency: Default::default(),
+        ..workload
+    };
+
+    let broken = hopeless.check().join("\n");
+
+    for problem in ["too many errors", "a client starved"] {
+        assert!(
+            broken.contains(&format!("{problem} with impatient")),
+            "{broken}"
+        );
+    }
+}

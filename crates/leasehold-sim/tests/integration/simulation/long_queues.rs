@@ -1,0 +1,93 @@
+//! More patient waiters than a record's queue admits.
+
+use crate::support::{MS, SECOND};
+use leasehold_sim::{History, Host, Job, LockKind, Scenario, StoreKind, run_overloaded};
+use std::time::Duration;
+
+const PERMIT: LockKind = LockKind::Permits(1);
+
+fn run(scenario: &Scenario) -> History {
+    let history = run_overloaded(scenario);
+    assert_eq!(history.violations, []);
+    assert!(
+        history
+            .attempts
+            .iter()
+            .all(|attempt| attempt.loss.is_none())
+    );
+    history
+}
+
+#[test]
+fn holder_keeps_its_lock_despite_slow_commits() {
+    let mut scenario = Scenario {
+        commit_latency: MS * 60,
+        isolates_commits: true,
+        ..Scenario::new(StoreKind::Database, MS)
+    };
+    scenario.add_host(
+        Host::default(),
+        [Job::new(LockKind::Mutex, Duration::ZERO, SECOND * 60)],
+    );
+    for number in 1..=45 {
+        scenario.add_host(
+            Host::default(),
+            [Job::new(LockKind::Mutex, MS * 250 * number, MS)],
+        );
+    }
+
+    assert!(run(&scenario).attempts[0].is_release_confirmed);
+}
+
+#[test]
+fn heartbeats_of_one_client_share_a_write() {
+    let writes_until = |release| {
+        let mut scenario = Scenario::new(StoreKind::Database, MS);
+        scenario.add_host(
+            Host::default(),
+            [Job::new(LockKind::Permits(2), Duration::ZERO, release)],
+        );
+        scenario.add_host(
+            Host::default(),
+            (1..=15).map(|number| Job::new(PERMIT, MS * 130 * number, MS)),
+        );
+        run(&scenario).writes.total
+    };
+
+    // That is time for 20 heartbeats and five renewals.
+    let writes = writes_until(SECOND * 50) - writes_until(SECOND * 10);
+
+    assert!(writes <= 30, "{writes}");
+}
+
+#[test]
+fn burst_beyond_the_queue_limit_keeps_the_permits_busy() {
+    let mut scenario = Scenario::new(StoreKind::Database, MS * 20);
+    scenario.permits = 5;
+    scenario.add_host(Host::default(), [Job::new(PERMIT, SECOND, MS * 100); 400]);
+
+    let end = run(&scenario).end;
+
+    // Eighty turns with three round trips each take 13 s.
+    assert!(end < SECOND * 17, "{end:?}");
+}
+
+#[test]
+fn workers_in_a_loop_do_not_keep_the_others_outside() {
+    let mut scenario = Scenario::new(StoreKind::Database, MS * 60);
+    let end = SECOND * 120;
+    for worker in 0..30 {
+        let round = |number| Job {
+            follows_previous: number > 0,
+            latest_start: end,
+            ..Job::new(PERMIT, MS * 200 * worker, SECOND)
+        };
+        scenario.add_host(Host::default(), (0..30).map(round));
+    }
+
+    let attempts = run(&scenario).attempts;
+
+    for turns in attempts.chunks(30) {
+        assert!(turns[0].granted().unwrap() < end, "{:?}", turns[0]);
+    }
+}

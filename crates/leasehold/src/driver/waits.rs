@@ -1,0 +1,159 @@
+//! Follows each claim's wait in the store, for the [overload](crate::engine::overload) detector.
+
+use super::queue::{QueueMode, QueueStep, WaitingTask};
+use crate::engine::overload::AbandonedWait;
+use crate::error::Error;
+use crate::observers::observer::EventKind;
+use leasehold_core::{Blocker, ClaimId, ClaimReply, Failed, HeartbeatGrid, Input, RequestError};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
+
+/// A restricted waiter polls at least so many times before it gives up.
+const MIN_POLLS: u32 = 3;
+
+/// How far a claim's wait has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WaitStage {
+    Unanswered,
+    OutsideQueue,
+    Queued,
+    /// The store has granted it, but no task has the lock yet.
+    Granted,
+    Used,
+}
+
+impl QueueStep<'_> {
+    /// Decides how the claim that has just started will wait.
+    pub(super) fn begin_wait(&mut self, claim: ClaimId) {
+        if self.queue.mode != QueueMode::Wait {
+            return;
+        }
+
+        let spec = &self.queue.spec;
+        let timeout = self.state.machine.last_deadline().since(self.now);
+        let restricted_wait =
+            self.driver
+                .overloads
+                .restrict(&spec.resource, claim, timeout, self.now);
+        if spec.shares_claim() && restricted_wait.is_none() {
+            return;
+        }
+
+        let mut hasher = DefaultHasher::new();
+        (claim.client(), &spec.resource).hash(&mut hasher);
+        self.state.machine.set_grid(HeartbeatGrid {
+            phase: hasher.finish(),
+            max_poll_interval: restricted_wait.map_or(Duration::MAX, |wait| wait / MIN_POLLS),
+        });
+    }
+
+    /// Lets a restricted claim join the queue if the task that now shares it is patient.
+    pub(super) fn on_task_joined(&mut self, timeout: Duration) {
+        let name = &self.queue.spec.resource;
+        if let Some(claim) = self.state.last_claim
+            && self.driver.overloads.lift_if_patient(name, claim, timeout)
+        {
+            self.state.machine.handle(self.now, claim, Input::AskAgain);
+        }
+    }
+
+    pub(super) fn record_claim_reply(&mut self, claim: ClaimId, reply: ClaimReply) {
+        match reply {
+            ClaimReply::Busy(_) => self.advance_wait(claim, WaitStage::OutsideQueue),
+            ClaimReply::Queued(_) => self.advance_wait(claim, WaitStage::Queued),
+            ClaimReply::Granted(_) => self.advance_wait(claim, WaitStage::Granted),
+            ClaimReply::Stale => {}
+        }
+    }
+
+    pub(super) fn advance_wait(&mut self, claim: ClaimId, stage: WaitStage) {
+        let Some(entry) = self
+            .state
+            .claims
+            .iter_mut()
+            .rfind(|entry| entry.id == claim)
+        else {
+            return;
+        };
+
+        // A pushed grant can overtake a reply.
+        let is_outdated = match entry.wait {
+            WaitStage::Used => true,
+            WaitStage::Granted => stage != WaitStage::Used,
+            current => current == stage,
+        };
+        if is_outdated || self.queue.mode != QueueMode::Wait {
+            return;
+        }
+
+        entry.wait = stage;
+        match stage {
+            WaitStage::OutsideQueue => self.report_claim(claim, EventKind::OutsideQueue),
+            WaitStage::Used => self.driver.overloads.on_grant(&self.queue.spec.resource),
+            _ => {}
+        }
+    }
+
+    /// Records a timeout or a cancellation, if it withdraws a claim from the store's queue.
+    pub(super) fn on_task_gave_up(&self, task: &WaitingTask) {
+        if self.queue.mode != QueueMode::Wait || self.state.machine.first_task().is_some() {
+            return;
+        }
+
+        let name = &self.queue.spec.resource;
+        let overloads = &self.driver.overloads;
+
+        // A claim outside the queue has nothing to withdraw, and may be finished already.
+        let newest = self
+            .state
+            .claims
+            .last()
+            .filter(|entry| Some(entry.id) == self.state.last_claim);
+        let was_in_queue = match newest.map(|entry| entry.wait) {
+            Some(WaitStage::Queued | WaitStage::Granted) => true,
+            Some(WaitStage::Unanswered) => overloads.was_busy_since(name, task.joined_at),
+            Some(WaitStage::OutsideQueue | WaitStage::Used) | None => false,
+        };
+
+        if was_in_queue {
+            let wait = AbandonedWait {
+                timeout: task.deadline.since(task.joined_at),
+                waited: self.now.since(task.joined_at),
+            };
+            overloads.on_timeout(name, wait, &self.driver.runtime);
+        }
+    }
+
+    /// A timeout without a reply is no outage if the request only kept losing to other writers.
+    pub(super) fn refine_failure(
+        &self,
+        task: &WaitingTask,
+        reason: Failed<Error>,
+    ) -> Failed<Error> {
+        let is_unanswered = matches!(&reason, Failed::Error(error) if !error.is_permanent());
+        let spec = &self.queue.spec;
+        let recently = self
+            .now
+            .before(spec.policy.heartbeat_interval())
+            .max(task.joined_at);
+
+        if is_unanswered
+            && task.deadline <= self.now
+            && self
+                .driver
+                .overloads
+                .was_busy_since(&spec.resource, recently)
+        {
+            return Failed::Held(Blocker::default());
+        }
+        reason
+    }
+
+    pub(super) fn end_wait(&self, claim: ClaimId, stage: WaitStage) {
+        let overloads = &self.driver.overloads;
+        overloads.forget(claim);
+        if stage == WaitStage::Granted {
+            overloads.on_wasted_write(&self.queue.spec.resource, &self.driver.runtime);
+        }
+    }
+}
