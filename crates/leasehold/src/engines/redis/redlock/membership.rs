@@ -10,6 +10,7 @@
 use super::Quorum;
 use super::member::{Member, eval_on};
 use super::membership_plan::{Action, Status, plan_all};
+use crate::engine::Event;
 use crate::engines::redis::transport::errors::REPLICA_ERROR;
 use crate::engines::redis::transport::script::to_replies;
 use crate::error::{Error, ErrorKind};
@@ -202,6 +203,15 @@ fn update_members(
     actions: Vec<Action>,
     statuses: Vec<Option<Result<Status, Error>>>,
 ) -> Duration {
+    let has_majority = || {
+        let voters = quorum
+            .members
+            .iter()
+            .filter(|member| member.voter(false).is_ok());
+        voters.count() >= quorum.majority()
+    };
+    let had_majority = has_majority();
+
     let mut next = REFRESH_INTERVAL;
     for ((member, action), status) in quorum.members.iter().zip(actions).zip(statuses) {
         let addr = &member.addr;
@@ -240,6 +250,15 @@ fn update_members(
         };
 
         member.set_membership(membership);
+    }
+
+    // The retries after the reconnects came too early. Left to their own timers, the renewals would
+    // not start with the leases that expire first.
+    if !had_majority && has_majority() {
+        let claims: Vec<_> = quorum.claims().keys().copied().collect();
+        for claim in claims {
+            quorum.events.send(Event::AskAgain(claim));
+        }
     }
 
     next
