@@ -70,6 +70,8 @@ pub(super) struct ClaimEntry {
     pub(super) started_at: Instant,
     pub(super) slot: ClaimSlot,
     pub(super) wait: WaitStage,
+    /// When its last task gave up in the store's queue.
+    pub(super) abandoned_at: Option<Instant>,
     /// The hold of the task that currently uses this claim.
     pub(super) hold: Option<Arc<ActiveHold>>,
     /// When four fifths of that task's `max_hold` have elapsed; `None` once this was reported.
@@ -374,6 +376,7 @@ impl QueueStep<'_> {
             slot,
             started_at: now,
             wait: WaitStage::Unanswered,
+            abandoned_at: None,
             hold: None,
             near_max_hold: None,
             is_ending: false,
@@ -584,6 +587,7 @@ impl QueueStep<'_> {
             return;
         };
         let claim = self.state.claims.remove(index);
+        self.end_wait(&claim);
 
         if let Some(hold) = claim.hold {
             hold.set_deadline(None);
@@ -593,7 +597,6 @@ impl QueueStep<'_> {
             drop(state);
             self.effects.changed_holds.push(hold);
         }
-        self.end_wait(id, claim.wait);
 
         if self.queue.spec.label.is_some() {
             self.driver.labels.remove(&self.queue.spec.resource, id);

@@ -1,6 +1,6 @@
 //! Follows each claim's wait in the store, for the [overload](crate::engine::overload) detector.
 
-use super::queue::{QueueMode, QueueStep, WaitingTask};
+use super::queue::{ClaimEntry, QueueMode, QueueStep, WaitingTask};
 use crate::engine::overload::AbandonedWait;
 use crate::error::Error;
 use crate::observers::observer::EventKind;
@@ -10,6 +10,9 @@ use std::time::Duration;
 
 /// A restricted waiter polls at least so many times before it gives up.
 const MIN_POLLS: u32 = 3;
+
+/// A withdrawal that takes more than this share of its wait has queued behind other writes.
+const SLOW_WITHDRAWAL_SHARE: f64 = 0.25;
 
 /// How far a claim's wait has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +98,7 @@ impl QueueStep<'_> {
     }
 
     /// Records a timeout or a cancellation, if it withdraws a claim from the store's queue.
-    pub(super) fn on_task_gave_up(&self, task: &WaitingTask) {
+    pub(super) fn on_task_gave_up(&mut self, task: &WaitingTask) {
         if self.queue.mode != QueueMode::Wait || self.state.machine.first_task().is_some() {
             return;
         }
@@ -104,18 +107,23 @@ impl QueueStep<'_> {
         let overloads = &self.driver.overloads;
 
         // A claim outside the queue has nothing to withdraw, and may be finished already.
-        let newest = self
+        let newest = self.state.last_claim;
+        let Some(entry) = self
             .state
             .claims
-            .last()
-            .filter(|entry| Some(entry.id) == self.state.last_claim);
-        let was_in_queue = match newest.map(|entry| entry.wait) {
-            Some(WaitStage::Queued | WaitStage::Granted) => true,
-            Some(WaitStage::Unanswered) => overloads.was_busy_since(name, task.joined_at),
-            Some(WaitStage::OutsideQueue | WaitStage::Used) | None => false,
+            .last_mut()
+            .filter(|entry| Some(entry.id) == newest)
+        else {
+            return;
+        };
+        let was_in_queue = match entry.wait {
+            WaitStage::Queued | WaitStage::Granted => true,
+            WaitStage::Unanswered => overloads.was_busy_since(name, task.joined_at),
+            WaitStage::OutsideQueue | WaitStage::Used => false,
         };
 
         if was_in_queue {
+            entry.abandoned_at = Some(self.now);
             let wait = AbandonedWait {
                 timeout: task.deadline.since(task.joined_at),
                 waited: self.now.since(task.joined_at),
@@ -130,29 +138,33 @@ impl QueueStep<'_> {
         task: &WaitingTask,
         reason: Failed<Error>,
     ) -> Failed<Error> {
-        let is_unanswered = matches!(&reason, Failed::Error(error) if !error.is_permanent());
-        let spec = &self.queue.spec;
-        let recently = self
-            .now
-            .before(spec.policy.heartbeat_interval())
-            .max(task.joined_at);
+        let is_transient = matches!(&reason, Failed::Error(error) if !error.is_permanent());
+        if !is_transient || self.now < task.deadline {
+            return reason;
+        }
 
-        if is_unanswered
-            && task.deadline <= self.now
-            && self
-                .driver
-                .overloads
-                .was_busy_since(&spec.resource, recently)
-        {
+        // In an overload, the request may have waited behind the backoff of an earlier conflict.
+        let spec = &self.queue.spec;
+        let overloads = &self.driver.overloads;
+        let mut since = self.now.before(spec.policy.heartbeat_interval());
+        if !overloads.is_suspected(&spec.resource, self.now) {
+            since = since.max(task.joined_at);
+        }
+
+        if overloads.was_busy_since(&spec.resource, since) {
             return Failed::Held(Blocker::default());
         }
         reason
     }
 
-    pub(super) fn end_wait(&self, claim: ClaimId, stage: WaitStage) {
+    pub(super) fn end_wait(&self, claim: &ClaimEntry) {
         let overloads = &self.driver.overloads;
-        overloads.forget(claim);
-        if stage == WaitStage::Granted {
+        overloads.forget(claim.id);
+
+        let was_slow = claim.abandoned_at.is_some_and(|at| {
+            self.now.since(at) > at.since(claim.started_at).mul_f64(SLOW_WITHDRAWAL_SHARE)
+        });
+        if claim.wait == WaitStage::Granted || was_slow {
             overloads.on_wasted_write(&self.queue.spec.resource, &self.driver.runtime);
         }
     }

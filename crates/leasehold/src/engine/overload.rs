@@ -19,7 +19,7 @@ use std::time::Duration;
 
 /// An overload needs so many more timeouts, and so many more wasted writes, than grants.
 const OVERLOAD_TIMEOUTS: u32 = 2;
-const OVERLOAD_WASTED_WRITES: u32 = 3;
+const OVERLOAD_WASTED_WRITES: u32 = 2;
 
 /// The waiters of a short queue need fewer than so many turns of the whole lock.
 const SHORT_QUEUE_TURNS: u32 = 2;
@@ -29,6 +29,7 @@ const MAX_BACKOFF_DELAY: Duration = Duration::from_secs(5);
 
 /// How many limits follow the backoff, each twice as high as the last.
 const RECOVERY_STEPS: u32 = 4;
+const MIN_STEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long after a wasted write and the recovery from it timeouts still count as harmful.
 const SUSPICION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -153,7 +154,7 @@ impl Overloads {
         }
     }
 
-    /// Records a grant that no task has taken, or a withdrawal that has conflicted.
+    /// Records a grant that no task has taken, or a withdrawal that has competed with other writes.
     pub(crate) fn on_wasted_write(&self, name: &ResourceName, runtime: &Runtime) {
         let now = runtime.now();
         let mut table = self.0.locked();
@@ -172,6 +173,15 @@ impl Overloads {
     /// Records that the store has shown the lock as busy to a request that is not finished yet.
     pub(crate) fn on_busy(&self, name: &ResourceName, now: Instant) {
         self.0.locked().history(name, now).seen_busy_at = Some(now);
+    }
+
+    /// True if the lock was overloaded recently.
+    pub(crate) fn is_suspected(&self, name: &ResourceName, now: Instant) -> bool {
+        let table = self.0.locked();
+        table
+            .locks
+            .get(name)
+            .is_some_and(|lock| lock.suspected_until > Some(now))
     }
 
     pub(crate) fn was_busy_since(&self, name: &ResourceName, start: Instant) -> bool {
@@ -215,8 +225,9 @@ impl LockHistory {
         }
 
         // It takes a whole wait to find out that a limit is too high.
-        let waits = now.since(backoff_until).as_micros() / self.last_wait.waited.as_micros().max(1);
-        (waits < RECOVERY_STEPS.into()).then(|| SHORT_QUEUE_TURNS << waits)
+        let interval = self.last_wait.waited.max(MIN_STEP_INTERVAL);
+        let step = now.since(backoff_until).as_micros() / interval.as_micros();
+        (step < RECOVERY_STEPS.into()).then(|| SHORT_QUEUE_TURNS << step)
     }
 
     fn is_expired(&self, now: Instant) -> bool {

@@ -13,10 +13,10 @@ fn assert_promises(seeds: impl IntoIterator<Item = u64>) {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// A semaphore in a polled database, and a mutex with slow commits.
+/// A polled semaphore, a mutex and a long hold, all with slow commits.
 #[test]
 fn overloaded_locks_keep_their_promises() {
-    assert_promises([2, 22]);
+    assert_promises([2, 22, 29]);
 }
 
 #[test]

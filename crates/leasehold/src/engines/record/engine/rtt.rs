@@ -25,6 +25,7 @@ struct Estimates {
     last_write_at: Option<Instant>,
     /// Includes the reads, and stands in until there are enough writes.
     requests: Estimate,
+    reads: Estimate,
 }
 
 #[derive(Debug, Default)]
@@ -36,7 +37,10 @@ struct Estimate {
 impl RttEstimator {
     /// Records a request that has written nothing.
     pub(super) fn add_read(&self, sample: Duration) {
-        self.0.locked().requests.add(sample, GROWTH_PER_SAMPLE);
+        let mut estimates = self.0.locked();
+        estimates.forget_writes_if_faster(sample);
+        estimates.reads.add(sample, GROWTH_PER_SAMPLE);
+        estimates.requests.add(sample, GROWTH_PER_SAMPLE);
     }
 
     pub(super) fn add_write(&self, sent_at: Instant, now: Instant) {
@@ -53,8 +57,10 @@ impl RttEstimator {
 
     /// Records a call that has written nothing, and may have taken several round trips.
     pub(super) fn add_upper_bound(&self, bound: Duration) {
-        let requests = &mut self.0.locked().requests;
-        requests.value = bound.min(requests.value);
+        let mut estimates = self.0.locked();
+        estimates.forget_writes_if_faster(bound);
+        estimates.reads.value = bound.min(estimates.reads.value);
+        estimates.requests.value = bound.min(estimates.requests.value);
     }
 
     pub(super) fn samples(&self) -> u32 {
@@ -67,6 +73,16 @@ impl RttEstimator {
             return estimates.requests.value;
         }
         estimates.writes.value
+    }
+}
+
+impl Estimates {
+    /// A waiter outside the queue does not write, so only its reads show that a slow period is over.
+    fn forget_writes_if_faster(&mut self, read: Duration) {
+        let gain = self.reads.value.saturating_sub(read);
+        if gain > read && gain > self.writes.value / 4 {
+            self.writes = Estimate::default();
+        }
     }
 }
 
