@@ -70,6 +70,7 @@ final class Billing {
     @Transient long shipping;
     @Transient long credit;
     @Transient String cachedSummary;
+    @Transient Object selection;
 
     @OneToMany(mappedBy = "customer")
     @OrderBy("id")

@@ -91,6 +91,33 @@ class EntityArgumentsTest extends BillingFixture {
   }
 
   @Test
+  void aTransientFieldKeepsTheFilter() throws Throwable {
+    shop.request(
+        () -> {
+          Customer customer = customerWithDueInvoices();
+
+          for (Customer argument : List.of(currentUser(), new Customer())) {
+            argument.selection = List.of(customer);
+            fencedWith(argument, () -> assertThat(customer.invoices).hasSize(1));
+          }
+        });
+  }
+
+  @Test
+  void anOpaqueTransientFieldHidesNoNewMember() throws Throwable {
+    shop.request(
+        () -> {
+          customerWithDueInvoices();
+          currentUser().selection = Stream.empty();
+          otherHost.execute(
+              "insert into invoice (id, cents, due, customer_id) values (9, 1, true, 1)");
+
+          fencedWith(
+              currentUser(), () -> assertThat(customerWithDueInvoices().invoices).hasSize(2));
+        });
+  }
+
+  @Test
   void theWarningNamesTheArgument() throws Throwable {
     shop.request(
         () -> {

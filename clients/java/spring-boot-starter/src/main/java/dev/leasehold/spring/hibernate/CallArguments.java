@@ -173,6 +173,10 @@ final class CallArguments {
     EntityPersister type = entityTypeOf(value);
     if (type != null) {
       enqueueAssociations(type, value);
+      if (depth > 0) {
+        // The result is ignored, since an entity's logger must not make all others keep old data.
+        transientValuesOf(type, value).forEach(part -> search(part, depth - 1, argument));
+      }
       return true;
     }
 
@@ -215,6 +219,22 @@ final class CallArguments {
         enqueue(values[i]);
       }
     }
+  }
+
+  /** Leaves out the fields that bytecode enhancement adds. */
+  private static List<@Nullable Object> transientValuesOf(EntityPersister type, Object entity) {
+    List<String> mapped = Arrays.asList(type.getPropertyNames());
+    List<@Nullable Object> values = new ArrayList<>();
+
+    ReflectionUtils.doWithFields(
+        entity.getClass(),
+        field -> values.add(field.get(entity)),
+        field ->
+            !Modifier.isStatic(field.getModifiers())
+                && !mapped.contains(field.getName())
+                && !field.getName().startsWith("$$_hibernate_")
+                && field.trySetAccessible());
+    return values;
   }
 
   private void noteUnloaded(PersistentCollection<?> collection, Parameter argument) {
