@@ -133,7 +133,7 @@ impl Overload {
             ];
             for (is_kept, problem) in promises {
                 if !is_kept {
-                    broken.push(format!("{problem} with {callers} callers: {figures:.3?}"));
+                    broken.push(format!("{problem} with {callers} callers: {figures:?}"));
                 }
             }
         }

@@ -170,7 +170,7 @@ impl Overloads {
         }
     }
 
-    /// Records that the store has shown the lock as busy to a request that is not finished yet.
+    /// Records that the store has shown the lock as busy to a request that may delay later ones.
     pub(crate) fn on_busy(&self, name: &ResourceName, now: Instant) {
         self.0.locked().history(name, now).seen_busy_at = Some(now);
     }

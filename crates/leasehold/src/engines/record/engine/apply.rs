@@ -121,11 +121,7 @@ impl<S: RecordStore> Locks<S> {
             self.overloads().on_busy(name, self.runtime.now());
         }
 
-        let is_withdrawal = |request: &Request| {
-            matches!(request.operation, Operation::Release(_))
-                && self.claims.awaits_grant(request.claim)
-        };
-        if requests.iter().any(is_withdrawal) {
+        if self.has_withdrawal(requests) {
             self.overloads().on_wasted_write(name, &self.runtime);
         }
     }

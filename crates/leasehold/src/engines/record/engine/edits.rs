@@ -158,6 +158,9 @@ impl<S: RecordStore> Locks<S> {
             Write::Appended(stored) => {
                 let record = text::read(&stored).map_err(Error::with_unknown_outcome)?;
                 let replies = self.on_edited(requests, &edit.lines, &record, stored.now, sent_at);
+                if !record.places.is_empty() && self.has_withdrawal(requests) {
+                    self.overloads().on_busy(name, request_window.1);
+                }
                 self.leave_gap(name, &record, &stored).await;
 
                 let cached = CachedRecord::from_reply(stored, request_window);

@@ -113,6 +113,13 @@ impl<S: RecordStore> Locks<S> {
         ))
     }
 
+    pub(super) fn has_withdrawal(&self, requests: &[Request]) -> bool {
+        requests.iter().any(|request| {
+            matches!(request.operation, Operation::Release(_))
+                && self.claims.awaits_grant(request.claim)
+        })
+    }
+
     /// True if one of these is a release whose claim may still have a request in flight.
     pub(super) fn may_overtake_claim(&self, requests: &[Request]) -> bool {
         requests.iter().any(|request| {
