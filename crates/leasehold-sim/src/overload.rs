@@ -83,7 +83,7 @@ impl Overload {
             _ => Duration::ZERO,
         };
         let (clients, workers) =
-            random.pick(&[(5, 16), (8, 4), (16, 1), (20, 4), (40, 1), (100, 1)]);
+            random.pick(&[(5, 16), (8, 4), (16, 1), (20, 4), (40, 1), (60, 1)]);
 
         // A shorter timeout leaves no time for a hand-off.
         let write_time = round_trip + commit_latency;

@@ -228,6 +228,9 @@ impl Checker<'_> {
         } = *release;
         let mut servers = redis::servers_with_claim(claim);
         servers.extend(network::has_claim(&release.name, claim).then_some(0));
+        if servers.is_empty() {
+            return false;
+        }
 
         // The release had to reach a server unless a fault was in its way. On Redlock, a fault of
         // another server is no excuse.

@@ -537,6 +537,9 @@ fn releaser_that_may_not_publish_skips_no_waiter() {
 #[test]
 fn queue_limit_keeps_out_only_new_claims() {
     let mut lock = Lock::held_by_first_claim();
+    let channel = Space::new(Space::DEFAULT_PREFIX).unwrap().channel(1);
+    let mut listener = lock.server.connect();
+    listener.send(&["SUBSCRIBE", &channel]);
     let options = ClaimOptions {
         no: ReqNo(1),
         first: true,
@@ -564,4 +567,12 @@ fn queue_limit_keeps_out_only_new_claims() {
         );
     }
     assert_eq!(lock.queue(), [3, 4]);
+
+    // One claim may follow that of an older client.
+    lock.enqueue(6, 1);
+    for serial in [7, 8] {
+        let call = claim(lock.keys.clone(), claim_id(serial), LONG_TERMS, options);
+        lock.connection.call(&call.skippable().with_queue_limit(0));
+    }
+    assert_eq!(lock.queue(), [3, 4, 6, 7]);
 }

@@ -25,6 +25,8 @@ const OVERLOAD_WASTED_WRITES: u32 = 2;
 const SHORT_QUEUE_TURNS: u32 = 2;
 
 const MIN_BACKOFF_DELAY: Duration = Duration::from_secs(1);
+/// The longest backoff grows from the first to the second, so that a single burst costs little.
+const INITIAL_MAX_BACKOFF_DELAY: Duration = Duration::from_millis(2500);
 const MAX_BACKOFF_DELAY: Duration = Duration::from_secs(5);
 
 /// How many limits follow the backoff, each twice as high as the last.
@@ -70,6 +72,7 @@ struct LockHistory {
     last_wait: AbandonedWait,
     /// True if the client has got a grant since its last timeout in the queue.
     is_served: bool,
+    overloaded_since: Option<Instant>,
     backoff_until: Option<Instant>,
     /// Until then, one timeout in the queue is enough to show that the overload continues.
     suspected_until: Option<Instant>,
@@ -211,10 +214,13 @@ impl OverloadTable {
 
 impl LockHistory {
     fn back_off(&mut self, runtime: &Runtime) {
+        let now = runtime.now();
+        let age = now.since(*self.overloaded_since.get_or_insert(now));
+        let max_delay = MAX_BACKOFF_DELAY.min(INITIAL_MAX_BACKOFF_DELAY + age);
+
         // Clients notice an overload together, and must not all return at once.
-        let jitter =
-            (MAX_BACKOFF_DELAY - MIN_BACKOFF_DELAY) / 1000 * (runtime.random() % 1000) as u32;
-        self.backoff_until = Some(runtime.now() + MIN_BACKOFF_DELAY + jitter);
+        let jitter = (max_delay - MIN_BACKOFF_DELAY) / 1000 * (runtime.random() % 1000) as u32;
+        self.backoff_until = Some(now + MIN_BACKOFF_DELAY + jitter);
     }
 
     /// `None` if new claims are not restricted.

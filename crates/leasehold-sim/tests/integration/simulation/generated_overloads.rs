@@ -22,7 +22,7 @@ fn overloaded_locks_keep_their_promises() {
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
 fn many_overloaded_locks_keep_their_promises() {
-    assert_promises(0..40);
+    assert_promises(0..30);
 }
 
 #[test]

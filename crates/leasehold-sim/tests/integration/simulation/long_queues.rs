@@ -91,3 +91,27 @@ fn workers_in_a_loop_do_not_keep_the_others_outside() {
         assert!(turns[0].granted().unwrap() < end, "{:?}", turns[0]);
     }
 }
+
+#[test]
+fn long_queue_of_a_few_clients_keeps_its_order() {
+    let mut scenario = Scenario::new(StoreKind::Database, MS * 20);
+    scenario.add_host(
+        Host::default(),
+        [Job::new(LockKind::Permits(2), Duration::ZERO, SECOND * 15)],
+    );
+    for client in 0..4_u32 {
+        let waiter = |round: u32| {
+            Job::new(
+                LockKind::Permits(2),
+                SECOND + MS * 100 * (round * 4 + client),
+                MS,
+            )
+        };
+        scenario.add_host(Host::default(), (0..20).map(waiter));
+    }
+
+    let mut attempts = run(&scenario).attempts;
+
+    attempts.sort_by_key(|attempt| attempt.granted().unwrap());
+    assert!(attempts.is_sorted_by_key(|attempt| attempt.started));
+}

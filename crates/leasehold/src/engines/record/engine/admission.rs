@@ -12,11 +12,14 @@
 use super::locks::Locks;
 use super::rtt::MIN_SAMPLES;
 use crate::engine::{Event, Operation, Request};
-use crate::engines::record::store::{EditSupport, QueueLimit, RecordStore, text};
+use crate::engines::record::store::{EditSupport, QueueLimit, RecordStore, Stored, text};
 use leasehold_core::table::{QueueEntry, Record};
 use leasehold_core::{Instant, ReqNo};
 use std::collections::BTreeSet;
 use std::time::Duration;
+
+/// More would make the record, and so each write, too large.
+const MAX_WAITERS_PER_WRITE: usize = 8;
 
 /// A *latecomer* is a waiter that has polled outside the queue for about so many requests.
 const LATECOMER_REQUESTS: u32 = 4;
@@ -38,12 +41,24 @@ const MAX_BACKOFF_DOUBLINGS: usize = 5;
 
 impl<S: RecordStore> Locks<S> {
     /// Returns how many waiters the queue admits.
-    fn queue_limit(&self, request: &Request) -> usize {
+    fn queue_limit(&self, record: &Record, request: &Request) -> usize {
         if self.store.limits_writes() {
             // The heartbeats of more waiters would leave no writes for the holder.
             return 1;
         }
-        S::QUEUE_LIMIT.len_for(self.rtt.estimate(), request.terms.place_margin)
+
+        let writes = S::QUEUE_LIMIT.len_for(self.rtt.estimate(), request.terms.place_margin);
+        if record.places.len() < writes || !self.edits_waiters(record) {
+            return writes;
+        }
+
+        // A client refreshes its entries with one edit.
+        let per_client = record.places.len() / waiting_clients(record).len();
+        writes * per_client.min(MAX_WAITERS_PER_WRITE)
+    }
+
+    fn edits_waiters(&self, record: &Record) -> bool {
+        self.edit_support == EditSupport::HoldersAndWaiters && record.capacity > 1
     }
 
     /// True if the caller should read the record again to measure the RTT: the queue looks too full
@@ -54,7 +69,7 @@ impl<S: RecordStore> Locks<S> {
         let limit = if samples == 0 {
             QueueLimit::MIN_LEN
         } else {
-            self.queue_limit(request)
+            self.queue_limit(record, request)
         };
 
         let has_time = self.runtime.now() + rtt * SAMPLE_ROUND_TRIPS < request.deadline;
@@ -76,11 +91,12 @@ impl<S: RecordStore> Locks<S> {
     }
 
     /// True if a waiting claim may join the queue, or refresh its entry.
-    pub(crate) fn admits(&self, record: &Record, now: Instant, request: &Request) -> bool {
+    pub(crate) fn admits(&self, record: &Record, stored: &Stored, request: &Request) -> bool {
+        let now = stored.now;
         let is_queued = is_in_queue(record, now, request);
         let mut claims = self.claims.open();
         let Some(open) = claims.get_mut(&request.claim) else {
-            return record.waiters_before(now, request.claim) < self.queue_limit(request);
+            return record.waiters_before(now, request.claim) < self.queue_limit(record, request);
         };
 
         if is_queued {
@@ -89,7 +105,7 @@ impl<S: RecordStore> Locks<S> {
             return may_stay;
         }
 
-        let may_join = self.may_join(record, now, request, open.is_outside_queue());
+        let may_join = self.may_join(record, stored, request, open.is_outside_queue());
         if !may_join {
             // A claim that outlasts its restriction joins as a new one would, without the lottery.
             open.set_admitted(self.is_restricted(request));
@@ -100,7 +116,7 @@ impl<S: RecordStore> Locks<S> {
 
     /// True if a queued waiter may keep refreshing its entry.
     pub(super) fn may_stay(&self, record: &Record, now: Instant, request: &Request) -> bool {
-        let limit = self.queue_limit(request);
+        let limit = self.queue_limit(record, request);
         let ahead = record.waiters_before(now, request.claim);
         if ahead >= S::QUEUE_LIMIT.max_len {
             return false;
@@ -117,21 +133,26 @@ impl<S: RecordStore> Locks<S> {
             && has_room_for_latecomer(record, now, request, limit)
     }
 
-    fn may_join(&self, record: &Record, now: Instant, request: &Request, is_outside: bool) -> bool {
-        let limit = self.queue_limit(request);
+    fn may_join(
+        &self,
+        record: &Record,
+        stored: &Stored,
+        request: &Request,
+        is_outside: bool,
+    ) -> bool {
+        let now = stored.now;
+        let limit = self.queue_limit(record, request);
         let ahead = record.waiters_before(now, request.claim);
         if ahead >= S::QUEUE_LIMIT.max_len {
             return false;
         }
         if let Some(turns) = self.overloads().turn_limit(request, self.runtime.now()) {
-            return ahead < limit && is_short(record, now, turns);
+            let takes_turns = is_first_claim(request) && has_mostly_old_waiters(record, stored);
+            return takes_turns || ahead < limit && is_short(record, now, turns);
         }
 
         // A blind edit would have added its entry too. It expires unless the queue moves quickly.
-        if is_first_claim(request)
-            && self.edit_support == EditSupport::HoldersAndWaiters
-            && record.capacity > 1
-        {
+        if is_first_claim(request) && self.edits_waiters(record) {
             return true;
         }
 
@@ -163,22 +184,23 @@ impl<S: RecordStore> Locks<S> {
     /// Lets this client's oldest waiters outside join a queue that is running empty. They all poll
     /// at the same time, so the lock would otherwise be idle until then.
     pub(super) fn refill_queue(&self, release: &Request) {
-        let limit = self.queue_limit(release);
         let mut locks = self.claims.locks();
         if !locks.has_outside_waiters(&release.resource) {
             return;
         }
 
         let cached = locks.cached(&release.resource, self.runtime.now());
-        let queued = cached.map_or(0, |cached| {
-            let record = text::read(&cached.stored).unwrap_or_default();
-            let is_eligible =
-                |entry: &&QueueEntry| entry.end.since(cached.stored.now) >= entry.margin;
-            record.places.iter().filter(is_eligible).count()
+        let is_full = cached.is_some_and(|cached| {
+            let mut record = text::read(&cached.stored).unwrap_or_default();
+            record
+                .places
+                .retain(|entry| entry.end.since(cached.stored.now) >= entry.margin);
+            record.places.len() >= self.queue_limit(&record, release)
         });
-        if queued >= limit {
+        if is_full {
             return;
         }
+
         // One replaces the claim that has left, and the second lets the queue grow.
         let woken = [(); 2].map(|()| locks.pop_outside_waiter(&release.resource));
         drop(locks);
@@ -243,14 +265,25 @@ fn is_short(record: &Record, now: Instant, turns: u32) -> bool {
     permits < u64::from(turns) * u64::from(record.capacity)
 }
 
-/// The tasks of one client must not keep all other clients out. So a full queue still admits the
-/// first waiter of another client, as long as fewer than `limit` clients are in it.
-fn has_room_for_client(record: &Record, request: &Request, limit: usize) -> bool {
-    let clients: BTreeSet<u64> = record
+/// A restricted claim would never find a short queue beside clients that do not back off.
+fn has_mostly_old_waiters(record: &Record, stored: &Stored) -> bool {
+    let clients = text::ClientLines::new(&stored.text, "");
+    let is_old = |entry: &&QueueEntry| clients.never_yields(entry.claim.client());
+    record.places.iter().filter(is_old).count() * 2 > record.places.len()
+}
+
+fn waiting_clients(record: &Record) -> BTreeSet<u64> {
+    record
         .places
         .iter()
         .map(|entry| entry.claim.client())
-        .collect();
+        .collect()
+}
+
+/// The tasks of one client must not keep all other clients out. So a full queue still admits the
+/// first waiter of another client, as long as fewer than `limit` clients are in it.
+fn has_room_for_client(record: &Record, request: &Request, limit: usize) -> bool {
+    let clients = waiting_clients(record);
     clients.len() < limit && !clients.contains(&request.claim.client())
 }
 

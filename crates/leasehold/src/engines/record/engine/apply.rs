@@ -169,7 +169,7 @@ impl<S: RecordStore> Locks<S> {
         let update = Update::new(before.clone(), requests, &cached, |record, request| {
             // A waiter that has no time for another conflict gets its reply without a write.
             let gives_up = has_conflicted && self.is_out_of_time(request);
-            self.admits(record, cached.stored.now, request) && !gives_up
+            self.admits(record, &cached.stored, request) && !gives_up
         });
 
         let has_paused = retry == Retry::AfterPause

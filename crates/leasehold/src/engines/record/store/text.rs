@@ -25,10 +25,13 @@ const EDITS_MARK: &str = r#"{"edits":1,"#;
 /// Starts the JSON of any other client. Version 0.7.0 takes one without a mark for an older one.
 const NO_EDITS_MARK: &str = r#"{"edits":0,"#;
 
+/// Follows those marks if the client backs off from an overloaded lock, which 0.7.0 does not.
+const YIELDS_MARK: &str = r#""yields":1,"#;
+
 /// Like [`client_line`], but says whether the client edits records, and pauses edits for its swaps.
 pub(crate) fn marked_client_line(client: u64, info: &ClientInfo, edits: bool) -> String {
     let mark = if edits { EDITS_MARK } else { NO_EDITS_MARK };
-    client_line(client, info).replacen('{', mark, 1)
+    client_line(client, info).replacen('{', &[mark, YIELDS_MARK].concat(), 1)
 }
 
 /// Parses a stored record.
@@ -79,6 +82,13 @@ impl<'a> ClientLines<'a> {
                 .filter_map(|line| Some((read_line(line)?.0, line)))
                 .collect(),
         )
+    }
+
+    /// True if this client keeps joining the queue of an overloaded lock.
+    pub(crate) fn never_yields(&self, client: u64) -> bool {
+        self.0
+            .get(&client)
+            .is_some_and(|line| !line.contains(YIELDS_MARK))
     }
 
     /// False if the record names a client whose swaps would never succeed among edits.
