@@ -90,6 +90,10 @@ impl<S: RecordStore> Locks<S> {
             .is_some()
     }
 
+    pub(super) fn only_polls(&self, request: &Request) -> bool {
+        self.overloads().turn_limit(request, self.runtime.now()) == Some(0)
+    }
+
     /// True if a waiting claim may join the queue, or refresh its entry.
     pub(crate) fn admits(&self, record: &Record, stored: &Stored, request: &Request) -> bool {
         let now = stored.now;

@@ -97,8 +97,16 @@ impl<S: RecordStore> Locks<S> {
         self.mark_shared(&requests[0].resource);
 
         let line_of = |request: &Request| {
-            let line =
+            let mut line =
                 edit_plan::line_of(request, record.capacity, record.permits_of(request.claim))?;
+
+            // Many pollers can see the same free permit, and the losers must not end up in the queue.
+            if line.action == EditAction::Join
+                && self.only_polls(request)
+                && record.places.is_empty()
+            {
+                line.action = EditAction::Try;
+            }
             line.matches(record).then_some(line)
         };
 
