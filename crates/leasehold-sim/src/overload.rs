@@ -18,6 +18,9 @@ const RECOVERY_LIMIT: Duration = Duration::from_secs(10);
 /// Longer than the default TTL.
 const LONG_HOLD: Duration = Duration::from_secs(45);
 
+/// The manual promises a rate under timeouts only if each client can write once in this time.
+const WRITE_ROUND_LIMIT: Duration = Duration::from_millis(500);
+
 /// How many clients show the arrival order.
 const ORDERED_CLIENTS: u32 = 5;
 
@@ -70,7 +73,7 @@ pub struct OverloadFigures {
 }
 
 impl Overload {
-    /// Draws a workload within the limits of `docs/reference/timing.md`.
+    /// Draws a workload.
     pub fn generate(seed: u64) -> Overload {
         use StoreKind::{Database, Etcd, Redis};
         let random = &mut Random(seed);
@@ -117,16 +120,17 @@ impl Overload {
         let impatient = self.run(Some(self.timeout));
 
         let mut broken = Vec::new();
-        for (callers, figures) in [("patient", patient), ("impatient", impatient)] {
+        let is_crowded = self.write_time() * self.clients > WRITE_ROUND_LIMIT;
+        for (callers, figures, may_idle) in [
+            ("patient", patient, self.has_long_hold),
+            ("impatient", impatient, self.has_long_hold || is_crowded),
+        ] {
             let promises = [
                 (figures.losses == 0, "a holder lost its lock"),
                 (figures.errors <= 0.01, "too many errors"),
+                (may_idle || figures.starved_clients == 0, "a client starved"),
                 (
-                    self.has_long_hold || figures.starved_clients == 0,
-                    "a client starved",
-                ),
-                (
-                    self.has_long_hold || figures.rate >= patient.rate / 2.0,
+                    may_idle || figures.rate >= patient.rate / 2.0,
                     "the lock is idle",
                 ),
                 (figures.regains_order, "the arrival order is not back"),

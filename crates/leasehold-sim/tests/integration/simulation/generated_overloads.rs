@@ -1,6 +1,7 @@
 //! Generated overloads: holders keep their locks, and the lock stays busy for all clients.
 
 use leasehold_sim::Overload;
+use std::time::Duration;
 
 fn assert_promises(seeds: impl IntoIterator<Item = u64>) {
     let mut failures = Vec::new();
@@ -30,8 +31,9 @@ fn checker_notices_a_timeout_that_allows_no_grant() {
     let workload = Overload::generate(22);
     let hopeless = Overload {
         clients: 5,
-        round_trip: workload.timeout * 2,
-        commit_latency: Default::default(),
+        timeout: Duration::from_millis(80),
+        round_trip: Duration::from_millis(100),
+        commit_latency: Duration::ZERO,
         ..workload
     };
 
