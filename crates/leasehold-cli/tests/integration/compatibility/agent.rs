@@ -110,7 +110,7 @@ fn acquire_accepts_all_options() {
     let request = json!({
         "name": "a", "wait_ms": 30_000, "ttl_ms": HOUR_MS, "max_hold_ms": HOUR_MS,
         "min_hold_ms": HOUR_MS, "lock_delay_ms": 1, "silence_ms": HOUR_MS, "replicas": 0,
-        "fsync": false, "local_queue": false
+        "fsync": false
     });
 
     let grant = session.request("acquire", request);
