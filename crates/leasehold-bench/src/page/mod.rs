@@ -384,7 +384,7 @@ mod tests {
 
         assert!(page.contains("which is 2.0 (0.50–3.0) times"), "{page}");
         assert_eq!(page.matches(&["2.0 (0.50–3.0)"; 3].join("<br>")).count(), 7);
-        assert_eq!(page.matches("2.0 (0.50–3.0)").count(), 69);
+        assert_eq!(page.matches("2.0 (0.50–3.0)").count(), 76);
         assert!(!page.contains('{'), "{page}");
     }
 
