@@ -12,6 +12,8 @@ const LIGHT_LOAD: [&str; 4] = ["--processes", "3", "--rate", "100"];
 /// Longer than the TTL of 4 s.
 const OUTAGE: Duration = Duration::from_secs(6);
 
+const FIXED_SEED: [&str; 2] = ["--seed", "1"];
+
 const ALL_OK: [&str; 6] = ["ok"; 6];
 
 /// Runs for a few seconds, and asserts that nothing was violated or left behind.
@@ -19,7 +21,7 @@ fn verify_briefly(store: &[&str], seconds: &str) -> Value {
     let dir = TestDir::new();
     let args = [&["verify", "--json", "--seconds", seconds], store].concat();
 
-    let output = dir.output(&[&args[..], &LIGHT_LOAD, &["--seed", "1"]].concat());
+    let output = dir.output(&[&args[..], &LIGHT_LOAD, &FIXED_SEED].concat());
 
     println!("{}", err(&output));
     let report = assert_no_violation(code(&output), &out(&output));
@@ -47,7 +49,7 @@ fn sqlite_passes_without_pauses() {
 fn run_with_too_few_grants_is_inconclusive() {
     let args = ["--seconds", "1", "--rate", "1", "--processes", "2"];
 
-    let output = TestDir::new().output(&[&["verify"], &args[..]].concat());
+    let output = TestDir::new().output(&[&["verify"], &args[..], &FIXED_SEED].concat());
 
     assert_eq!(code(&output), 2, "{output:?}");
     assert!(out(&output).contains("INCONCLUSIVE: only "), "{output:?}");
@@ -58,8 +60,9 @@ fn locks_of_other_users_are_left_alone() {
     let dir = TestDir::new();
     assert_eq!(code(&dir.output(&["acquire", "0", "--ttl", "10m"])), 0);
     let claim = dir.inspect("0")["holders"][0]["claim"].clone();
+    let args = ["verify", "--seconds", "1"];
 
-    let output = dir.output(&[&["verify", "--seconds", "1"], &LIGHT_LOAD[..]].concat());
+    let output = dir.output(&[&args[..], &LIGHT_LOAD, &FIXED_SEED].concat());
 
     assert_ne!(code(&output), 1, "{output:?}");
     assert_eq!(dir.inspect("0")["holders"][0]["claim"], claim);
@@ -256,7 +259,7 @@ mod servers {
                 RedisServer::start_with(&["--maxmemory", "64mb", "--maxmemory-policy", policy]);
             let args = ["verify", "--seconds", "1", "--url", &server.url()];
 
-            let output = TestDir::new().output(&[&args[..], &LIGHT_LOAD].concat());
+            let output = TestDir::new().output(&[&args[..], &LIGHT_LOAD, &FIXED_SEED].concat());
 
             assert_eq!(err(&output).contains("evict"), expected, "{output:?}");
         }
@@ -269,7 +272,8 @@ mod servers {
         server.query("CREATE DATABASE app OWNER app");
         let url = format!("postgres://app@127.0.0.1:{}/app", server.port());
         let dir = TestDir::new();
-        let command = dir.leasehold(&["verify", "--seconds", "3600", "--url", &url]);
+        let mut command = dir.leasehold(&["verify", "--seconds", "3600", "--url", &url]);
+        command.args(FIXED_SEED);
 
         let status = dir.start_command("verify", command).wait();
 

@@ -18,6 +18,9 @@ impl OpenRun {
         let dir = TestDir::new();
         let args = [&["verify", "--seconds", "3600"], store, options].concat();
         let mut command = dir.leasehold(&args);
+        if let Ok(seed) = std::env::var("LEASEHOLD_SEED") {
+            command.args(["--seed", &seed]);
+        }
         command.process_group(0);
         let mut process = dir.start_command("verify", command);
 
