@@ -1,4 +1,4 @@
-//! Collects the Rust examples of the README and the manual, and makes each a doctest.
+//! Collects the Rust examples of the READMEs and the manual, and makes each a doctest.
 //!
 //! GitHub would display the lines that rustdoc hides, so the pages have no scaffolding. A block
 //! without a `main` becomes the body of an async one, with a `client` on a store in memory.
@@ -7,7 +7,12 @@ use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
 /// The files and folders with examples, relative to the repository.
-const SOURCES: [&str; 3] = ["README.md", "docs", "crates/leasehold-docs/checks.md"];
+const SOURCES: [&str; 4] = [
+    "README.md",
+    "crates/leasehold/README.md",
+    "docs",
+    "crates/leasehold-docs/checks.md",
+];
 
 /// The example gets a block of its own, so that it may repeat an import.
 const BEFORE_EXAMPLE: &str = r#"
