@@ -250,7 +250,10 @@ pub struct Capabilities {
     pub name: &'static str,
     /// Which processes can share a lock through this store.
     pub reach: Reach,
-    /// Waiters are queued and served in arrival order.
+    /// Waiters are queued, and normally served in [arrival order].
+    ///
+    /// [arrival order]:
+    /// https://github.com/OWNER/leasehold/blob/main/docs/reference/guarantees.md#arrival-order
     pub queue: bool,
     /// A resource can have more than one permit.
     pub permits: bool,

@@ -216,7 +216,11 @@ impl Lock {
     /// resources they only follow the order of the store's grants. If disabled, each acquire has
     /// its own claim in the store's queue, as if it came from another process.
     ///
-    /// This only affects mutexes, since several tasks can hold any other lock at once.
+    /// This only affects mutexes, since several tasks can hold any other lock at once. The
+    /// manual lists the other [exceptions to arrival order][order].
+    ///
+    /// [order]:
+    /// https://github.com/OWNER/leasehold/blob/main/docs/reference/guarantees.md#arrival-order
     pub fn local_queue(self, enabled: bool) -> Lock {
         self.modify(|spec| spec.use_local_queue = enabled)
     }

@@ -10,8 +10,10 @@ use std::sync::Arc;
 /// [`Lock`], with all of its options.
 ///
 /// # Guarantees
-/// Claims are served in arrival order, so that neither side starves: new readers queue behind a
-/// waiting writer. A mutex of the same name acts as a writer.
+/// Claims are normally served in [arrival order][order], so that neither side starves: new readers
+/// queue behind a waiting writer. A mutex of the same name acts as a writer.
+///
+/// [order]: https://github.com/OWNER/leasehold/blob/main/docs/reference/guarantees.md#arrival-order
 ///
 /// # Examples
 /// ```
