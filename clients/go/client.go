@@ -106,11 +106,13 @@ func absoluteURL(store string) (string, error) {
 	return "sqlite:" + filepath.FromSlash(escaped) + "/" + path, nil
 }
 
-// Lock waits for the mutex called name. Waiters are normally served in arrival order.
+// Lock waits for the mutex called name. Waiters are normally served in [arrival order].
 //
 // ctx bounds only the wait. The lock is renewed until [Hold.Release], its loss, or the exit of this
 // process. If ctx is done first, the error matches ctx.Err(). After a deadline it also matches
 // [ErrBusy] or [ErrUnavailable] if that was the cause; Lock waits up to 100 ms longer to learn it.
+//
+// [arrival order]: https://github.com/OWNER/leasehold/blob/main/docs/reference/guarantees.md#arrival-order
 func (c *Client) Lock(ctx context.Context, name string, opts ...Option) (*Hold, error) {
 	return c.acquire(ctx, request{Name: &name}, opts)
 }

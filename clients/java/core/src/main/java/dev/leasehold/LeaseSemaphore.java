@@ -6,7 +6,11 @@ import java.util.Optional;
 import java.util.concurrent.TimeUnit;
 
 /**
- * A fair, distributed semaphore with the method names of Redisson's {@code RSemaphore}.
+ * A distributed semaphore with the method names of Redisson's {@code RSemaphore}.
+ *
+ * <p>Waiters are normally served in <a
+ * href="https://github.com/OWNER/leasehold/blob/main/docs/reference/guarantees.md#arrival-order">arrival
+ * order</a>.
  *
  * <p>Permits belong to the client that acquired them: any of its threads may release them, and they
  * return by themselves if the process dies. The store knows the number of permits only while some

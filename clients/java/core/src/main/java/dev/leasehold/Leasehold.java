@@ -110,8 +110,10 @@ public final class Leasehold implements AutoCloseable {
   }
 
   /**
-   * Returns the lock of {@link #getLock(String)}, but its waiters are served in arrival order
-   * across all clients. Each hand-off goes through the store, so a contended lock is slower.
+   * Returns the lock of {@link #getLock(String)}, but its waiters are normally served in <a
+   * href="https://github.com/OWNER/leasehold/blob/main/docs/reference/guarantees.md#arrival-order">arrival
+   * order</a> across all clients. Each hand-off goes through the store, so a contended lock is
+   * slower.
    */
   public LeaseLock getFairLock(String name) {
     return getLock(name, LockOptions.defaults().withoutLocalQueue());
