@@ -190,7 +190,7 @@ def without_types(signature: str) -> str:
     return re.sub(r": \w+| -> None", "", signature)
 
 
-@pytest.mark.parametrize(("page", "count"), [(GUIDE, 17), (ORM_GUIDE, 21)])
+@pytest.mark.parametrize(("page", "count"), [(GUIDE, 17), (ORM_GUIDE, 19)])
 def test_the_code_of_the_guide_is_what_the_tests_run(page: str, count: int) -> None:
     sources = [
         "suites/languages/sale/rust/guide.rs",
