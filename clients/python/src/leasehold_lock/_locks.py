@@ -164,6 +164,11 @@ def connect(
     thread calls it for each new connection to the store: use it for rotated passwords and IAM
     tokens.
     """
+    if url and not _is_text(url):
+        raise TypeError(f"url must be a URL string, got {type(url).__name__}{_redis_hint(url)}")
+    if fallback and not _is_text(fallback):
+        raise TypeError(f"fallback must be a URL string, got {type(fallback).__name__}")
+
     url = url or os.environ.get("LEASEHOLD_URL") or url
     if url == "":
         warn_of_default_store(is_url_empty=True)
@@ -177,6 +182,27 @@ def connect(
         agent and os.path.abspath(agent),
         {key: value for key, value in hello.items() if value},
         credentials,
+    )
+
+
+def _is_text(value: object) -> bool:
+    """Also accept what only acts like a string, such as Django's lazy strings."""
+    return hasattr(value, "strip") and not isinstance(value, bytes | bytearray)
+
+
+def _redis_hint(value: object) -> str:
+    """Return the remedy for a client of redis-py, without importing that optional package."""
+    modules = [kind.__module__ for kind in type(value).__mro__]
+    if not any(module.startswith("redis.") for module in modules):
+        return ""
+
+    # `url_of` is no remedy: its locks have no prefix, so they do not exclude those of a plain URL.
+    is_async = any(module.startswith("redis.asyncio.") for module in modules)
+    compat = "redis_asyncio" if is_async else "redis"
+    return (
+        ": Leasehold opens its own connections, so pass the server's URL, such as redis://HOST or "
+        "redis+cluster://HOST; to replace redis-py's lock, use "
+        f"leasehold_lock.compat.{compat}.Lock(client, name)"
     )
 
 
