@@ -37,7 +37,7 @@ runs:
       with:
         shared-key: ${{ inputs.cache }}
         save-if: ${{ inputs.save-cache }}
-    - name: Install micromamba, which brings actionlint and the servers for object storage and Kubernetes
+    - name: Install micromamba, which brings actionlint and the servers that Debian lacks
       uses: mamba-org/setup-micromamba@v3
     - name: Allow user namespaces, in which some tests hide a part of the system
       run: sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
