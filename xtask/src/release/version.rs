@@ -29,17 +29,14 @@ const PLACES: [(&str, &str); 15] = [
 
 /// Accepts a version that Cargo, Go, Maven, npm and pip all understand.
 pub(super) fn parse(version: &str) -> Result<String, String> {
-    let is_number = |text: &str| {
-        text.parse()
-            .is_ok_and(|number: u32| number.to_string() == text)
-    };
-    let (release, candidate) = version.split_once("-rc.").unwrap_or((version, "0"));
-
-    let has_three_numbers = release.split('.').count() == 3 && release.split('.').all(is_number);
-    if has_three_numbers && is_number(candidate) {
-        return Ok(version.into());
+    if Version::parse(version).is_none() {
+        return Err("expected a version such as 1.2.0 or 1.2.0-rc.1".into());
     }
-    Err("expected a version such as 1.2.0 or 1.2.0-rc.1".into())
+    Ok(version.into())
+}
+
+pub(super) fn is_candidate(version: &str) -> bool {
+    version.contains("-rc.")
 }
 
 /// Sets the version, and names the unreleased sections of the changelog and upgrade page after it.
@@ -47,6 +44,11 @@ pub(super) fn set(files: &mut [TextFile], new: &str) -> io::Result<()> {
     let old = workspace_field(files, "version")?;
     if old == new {
         return Ok(());
+    }
+    if Version::parse(new) < Version::parse(&old) {
+        return Err(io::Error::other(format!(
+            "invalid --version {new}: expected the current version, {old}, or a higher one"
+        )));
     }
 
     for (suffix, pattern) in PLACES {
@@ -60,7 +62,7 @@ pub(super) fn set(files: &mut [TextFile], new: &str) -> io::Result<()> {
     }
 
     // The sections get their name from the final release.
-    if new.contains("-rc.") {
+    if is_candidate(new) {
         return Ok(());
     }
 
@@ -94,6 +96,39 @@ fn replace(files: &mut [TextFile], suffix: &str, from: &str, to: &str) -> bool {
     found
 }
 
+/// The derived order is that of Semantic Versioning.
+#[derive(PartialEq, PartialOrd)]
+struct Version {
+    numbers: [u32; 3],
+    stage: Stage,
+}
+
+#[derive(PartialEq, PartialOrd)]
+enum Stage {
+    Candidate(u32),
+    Final,
+}
+
+impl Version {
+    fn parse(text: &str) -> Option<Version> {
+        let (release, stage) = match text.split_once("-rc.") {
+            Some((release, number)) => (release, Stage::Candidate(parse_number(number)?)),
+            None => (text, Stage::Final),
+        };
+
+        let numbers: Option<Vec<u32>> = release.split('.').map(parse_number).collect();
+        let numbers = numbers?.try_into().ok()?;
+        Some(Version { numbers, stage })
+    }
+}
+
+/// Rejects a sign and leading zeros.
+fn parse_number(text: &str) -> Option<u32> {
+    text.parse()
+        .ok()
+        .filter(|number: &u32| number.to_string() == text)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -113,13 +148,13 @@ mod tests {
         ];
         let mut files = [&others[..], &tree::text_files(&tree::root()).unwrap()].concat();
 
-        set(&mut files, "0.999.0-rc.1").unwrap();
-        set(&mut files, "0.999.0").unwrap();
+        set(&mut files, "999.0.0-rc.1").unwrap();
+        set(&mut files, "999.0.0").unwrap();
 
-        assert_eq!(workspace_field(&files, "version").unwrap(), "0.999.0");
+        assert_eq!(workspace_field(&files, "version").unwrap(), "999.0.0");
         assert_eq!(files[0].text, others[0].text);
         assert_eq!(files[1].text, others[1].text);
-        assert_eq!(files[2].text, format!("## 0.999.0\n## {CURRENT}\n"));
+        assert_eq!(files[2].text, format!("## 999.0.0\n## {CURRENT}\n"));
     }
 
     #[test]
@@ -127,9 +162,52 @@ mod tests {
         let mut files = tree::text_files(&tree::root()).unwrap();
         replace(&mut files, "pyproject.toml", CURRENT, "0.0.1");
 
-        let error = set(&mut files, "0.999.0").unwrap_err();
+        let error = set(&mut files, "999.0.0").unwrap_err();
 
         assert!(error.to_string().contains("pyproject.toml"), "{error}");
+    }
+
+    const ASCENDING: [&str; 9] = [
+        "0.9.0",
+        "0.9.9",
+        "0.9.10",
+        "0.10.0",
+        "1.0.0-rc.1",
+        "1.0.0-rc.9",
+        "1.0.0-rc.10",
+        "1.0.0",
+        "1.0.1-rc.0",
+    ];
+
+    fn files_at(version: &str) -> [TextFile; PLACES.len()] {
+        PLACES.map(|(path, pattern)| TextFile::new(path, pattern.replace("{}", version)))
+    }
+
+    #[test]
+    fn same_or_higher_version_is_accepted() {
+        for (index, old) in ASCENDING.iter().enumerate() {
+            for new in &ASCENDING[index..] {
+                let mut files = files_at(old);
+
+                set(&mut files, new).unwrap();
+
+                assert_eq!(workspace_field(&files, "version").unwrap(), *new);
+            }
+        }
+    }
+
+    #[test]
+    fn lower_version_is_rejected() {
+        for (index, old) in ASCENDING.iter().enumerate() {
+            for new in &ASCENDING[..index] {
+                let mut files = files_at(old);
+
+                let error = set(&mut files, new).unwrap_err().to_string();
+
+                assert!(error.contains(&format!("{old}, or a higher")), "{error}");
+                assert_eq!(workspace_field(&files, "version").unwrap(), *old);
+            }
+        }
     }
 
     #[test]

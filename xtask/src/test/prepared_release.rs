@@ -15,7 +15,8 @@ const OWNER: &str = "zz-Example-with-the-longest-valid-name1";
 /// The first of those imports.
 const OTHER_OWNER: &str = "0-example";
 
-const VERSION: &str = "0.999.0";
+/// Higher than the current version. The major version stays, since Go's module paths depend on it.
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".999.0");
 
 impl GroupRun<'_> {
     pub(super) fn check_prepared_release(&mut self) -> io::Result<Vec<Check>> {
