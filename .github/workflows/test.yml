@@ -12,6 +12,8 @@ permissions:
 
 env:
   CARGO_TERM_COLOR: always
+  LEASEHOLD_SEED: "1"
+  PROPTEST_RNG_SEED: "1"
 
 jobs:
   linux:

@@ -225,7 +225,8 @@ def test_a_lock_that_hides_a_loss_is_caught(tmp_path: Path) -> None:
 def test_other_versions_of_redis_py_agree(package: str, tmp_path: Path) -> None:
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--target", str(tmp_path)]
     subprocess.run([*pip, package], check=True)
-    seeds = ",".join(str(random.randrange(2**32)) for _ in range(4))
+    chance = random.Random(os.environ.get("LEASEHOLD_SEED"))
+    seeds = ",".join(str(chance.randrange(2**32)) for _ in range(4))
 
     test = f"{__file__}::{test_random_calls_agree_with_redis_py.__name__}"
     environment = {**os.environ, "PYTHONPATH": str(tmp_path), "DROP_IN_SEEDS": seeds}

@@ -124,7 +124,11 @@ def test_doctor_finds_that_locks_work(guest: Guest) -> None:
 
 def test_verify_finds_no_violation(guest: Guest) -> None:
     # At a higher rate, an emulated processor may be too slow for a conclusive result.
-    outcome = guest.run("leasehold verify --seconds 75 --processes 2 --rate 4 2> progress")
+    options = "--seconds 75 --processes 2 --rate 4"
+    if "LEASEHOLD_SEED" in os.environ:
+        options += f" --seed {os.environ['LEASEHOLD_SEED']}"
+
+    outcome = guest.run(f"leasehold verify {options} 2> progress")
 
     assert outcome.code == 0
 

@@ -14,6 +14,8 @@ from chaos.tests.conftest import require
 from chaos.topologies import TOPOLOGIES
 
 CHAOS = [sys.executable, "-m", "chaos"]
+if "LEASEHOLD_SEED" in os.environ:
+    CHAOS += ["--seed", os.environ["LEASEHOLD_SEED"]]
 
 BATCHES = [list(TOPOLOGIES)[first::4] for first in range(4)]
 """All topologies at once would overload two cores, and their stores would then miss the bounds."""

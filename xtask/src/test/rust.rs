@@ -15,7 +15,7 @@ const LONG_CONTENTION_SECONDS: &str = "60";
 
 const LONG_PROPTEST_CASES: &str = "10000";
 
-/// The variables that seed randomized tests. Only `--long` uses random seeds.
+/// The variables that seed randomized tests. Only `--long` draws seeds, unless these are set.
 const SEED_VARIABLES: [&str; 2] = ["LEASEHOLD_SEED", "PROPTEST_RNG_SEED"];
 
 /// How many tests of a group run concurrently, unless they are CPU-bound.
