@@ -6,6 +6,7 @@ mod cross;
 mod dashboard;
 mod dist;
 mod docs;
+mod markdown;
 mod mutants;
 mod processes;
 mod python;
@@ -54,6 +55,8 @@ enum Task {
     Dist,
     /// Prepares a release: writes its version, its owner or both into the manifests and documents.
     Release(release::ReleaseOptions),
+    /// Prints the current version's section of the changelog, with links that work on a release page.
+    ReleaseNotes,
     /// Checks the documents: the tests that they name, and their commands.
     Docs,
     /// Fails if a file is not formatted.
@@ -77,6 +80,7 @@ fn main() -> ExitCode {
         Task::Wheel => python::build_wheel(&root),
         Task::Dist => dist::run(&root),
         Task::Release(options) => release::run(&root, &options).map(|()| true),
+        Task::ReleaseNotes => release::notes::run(&root).map(|()| true),
         Task::Docs => docs::run(&root),
         Task::FmtCheck => Command::new(cargo())
             .args(["fmt", "--all", "--check"])

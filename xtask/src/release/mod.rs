@@ -1,5 +1,6 @@
 //! `cargo xtask release`: writes a release's version and owner into the files of the checkout.
 
+pub mod notes;
 pub mod owner;
 mod version;
 
@@ -24,8 +25,8 @@ pub struct ReleaseOptions {
 /// Changes the files that Git tracks, and commits nothing.
 ///
 /// # Errors
-/// Fails without a change if a manifest lacks the current version, or if an owner is given and Go
-/// is missing. Also fails on an I/O error.
+/// Fails without a change if the version is lower than the current one, if a manifest lacks the
+/// current version, or if an owner is given and Go is missing. Also fails on an I/O error.
 pub fn run(root: &Path, options: &ReleaseOptions) -> io::Result<()> {
     let before = tree::tracked_text_files(root)?;
     let mut files = before.clone();

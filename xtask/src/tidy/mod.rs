@@ -3,6 +3,7 @@
 mod code;
 mod layers;
 mod manifests;
+mod readmes;
 mod source;
 mod text;
 
@@ -74,6 +75,7 @@ fn check_files(files: &[TextFile]) -> Findings {
         }
     }
     violations.extend(text::check_module_files(files));
+    violations.extend(readmes::check(files));
     violations.extend(sources.iter().flat_map(code::check));
     violations.extend(layers::check(&sources));
     violations.sort();
