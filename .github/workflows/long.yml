@@ -6,6 +6,11 @@ on:
     - cron: "17 3 * * 1"
   workflow_dispatch:
   workflow_call:
+    inputs:
+      seed:
+        description: The seed of all randomized tests. The weekly run has none, and draws new ones.
+        type: string
+        required: true
 
 permissions:
   contents: read
@@ -66,6 +71,11 @@ jobs:
           path: target/releases/bin
           key: releases-${{ hashFiles('xtask/src/test/last_release.rs') }}
           restore-keys: releases-
+      - name: Fix the seeds
+        if: inputs.seed
+        run: printf '%s\n' "LEASEHOLD_SEED=$SEED" "PROPTEST_RNG_SEED=$SEED" >> "$GITHUB_ENV"
+        env:
+          SEED: ${{ inputs.seed }}
       - uses: ./.github/actions/run-on-linux
         with:
           command: cargo xtask test --long ${{ matrix.part }}

@@ -32,6 +32,14 @@ jobs:
           grep -F "/clients/go $GITHUB_REF_NAME" clients/go/otelleasehold/go.mod
           grep -Fx "  \"version\": \"${GITHUB_REF_NAME#v}\"," clients/node/package.json
           grep -F "github.com/$GITHUB_REPOSITORY.git" clients/node/package.json
+      - uses: ./.github/actions/install-rust
+      - name: Take the notes from the changelog. Without them, nothing is published
+        run: cargo xtask release-notes > notes.md
+      - uses: actions/upload-artifact@v7
+        with:
+          name: notes
+          path: notes.md
+          if-no-files-found: error
 
   test:
     needs: version
@@ -40,6 +48,8 @@ jobs:
   long:
     needs: version
     uses: ./.github/workflows/long.yml
+    with:
+      seed: "1"
 
   # Also builds the files for Windows.
   linux:
@@ -308,7 +318,14 @@ jobs:
         with:
           path: files
           merge-multiple: true
-      - run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --generate-notes files/*
+      - name: Create the release, and mark a release candidate as a pre-release
+        run: |
+          mv files/notes.md .
+          options=(--verify-tag --notes-file notes.md)
+          if [[ $GITHUB_REF_NAME == *-* ]]; then
+            options+=(--prerelease)
+          fi
+          gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" "${options[@]}" files/*
         env:
           GH_TOKEN: ${{ github.token }}
 
