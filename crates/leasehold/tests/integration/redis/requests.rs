@@ -33,8 +33,8 @@ async fn uncontended_cycle_takes_two_requests() {
         "{requests:?}"
     );
 
-    // Valkey 9 deletes the lock without a script.
-    let deletes = count(&requests, "delifeq");
+    // Valkey 9 and Redis 8.4 delete the lock without a script.
+    let deletes = count(&requests, "delifeq") + count(&requests, "delex");
     // The release script calls `GET`. One more may come before the other connection subscribes.
     let reads = count(&requests, "get") - raises + deletes;
     assert!((100..=101).contains(&reads), "{requests:?}");
@@ -43,10 +43,9 @@ async fn uncontended_cycle_takes_two_requests() {
     let scripts = count(&requests, "evalsha");
     assert!((100..=130).contains(&(scripts + deletes)), "{requests:?}");
 
-    let is_valkey_9 = server
-        .query::<String>(&["INFO", "server"])
-        .contains("valkey_version:9");
-    assert_eq!(deletes == 100, is_valkey_9);
+    let commands: Vec<redis::Value> = server.query(&["COMMAND", "INFO", "DELIFEQ", "DELEX"]);
+    let has_native_delete = commands.iter().any(|info| *info != redis::Value::Nil);
+    assert_eq!(deletes == 100, has_native_delete);
     assert!(residue(&server).is_empty());
 }
 
