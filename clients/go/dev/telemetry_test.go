@@ -168,7 +168,9 @@ func TestTheWaitAndTheHoldAreChildrenOfTheCaller(t *testing.T) {
 
 func TestAGrantATimeoutAndALossHaveTheMetricsOfTheManual(t *testing.T) {
 	b, ctx := newBackend(t, metric.NewManualReader()), t.Context()
-	b.wantMetrics(map[string]float64{"losses_total cause=revoked": 0})
+	if slices.Contains(b.wantMetrics(map[string]float64{"losses_total cause=revoked": 0}), "success_ratio") {
+		t.Fatal("a client without acquires exports a success ratio")
+	}
 
 	ok(t, b.Do(ctx, "order", b.work))
 	hold, err := b.Lock(ctx, "order")

@@ -76,7 +76,9 @@ func (m *metrics) registerGauges(meter metric.Meter) {
 		defer m.mu.Unlock()
 		observer.ObserveInt64(waiting, m.waiting)
 		observer.ObserveInt64(held, m.granted-m.ended)
-		observer.ObserveFloat64(success, m.successRatio())
+		if m.finished > 0 {
+			observer.ObserveFloat64(success, float64(m.granted)/float64(m.finished))
+		}
 		observer.ObserveFloat64(meanHold, m.holdSeconds/float64(max(m.ended, 1)))
 		return nil
 	}, waiting, held, success, meanHold))
@@ -108,13 +110,6 @@ func checked[T any](value T, err error) T {
 
 func label(key, value string) metric.MeasurementOption {
 	return metric.WithAttributes(attribute.String(key, value))
-}
-
-func (m *metrics) successRatio() float64 {
-	if m.finished == 0 {
-		return 1
-	}
-	return float64(m.granted) / float64(m.finished)
 }
 
 func (m *metrics) onAttempt(ctx context.Context) {

@@ -164,9 +164,11 @@ class Metrics {
       .createObservableGauge("leasehold.success.ratio", {
         description: "Share of finished attempts granted",
       })
-      .addCallback((gauge) =>
-        gauge.observe(totals.finished ? totals.granted / totals.finished : 1),
-      );
+      .addCallback((gauge) => {
+        if (totals.finished > 0) {
+          gauge.observe(totals.granted / totals.finished);
+        }
+      });
     meter
       .createObservableGauge("leasehold.mean.hold.seconds", {
         description: "Mean time of finished holds",

@@ -90,6 +90,7 @@ test("the wait and the hold are children of the caller, and the work is a child 
 test("a grant, a timeout and a loss have the metrics of the manual", async () => {
   const { locks, spans, values, metrics } = backend();
   assert.equal((await metrics())['losses_total{cause="revoked"}'], 0);
+  assert.equal((await metrics()).success_ratio, undefined);
 
   await locks.using("counted", async () => {
     await assert.rejects(locks.acquire("counted", { timeout: 50 }), BusyError);

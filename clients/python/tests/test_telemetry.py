@@ -171,6 +171,13 @@ def test_a_grant_a_timeout_and_a_loss_have_the_metrics_of_the_manual(
     assert families == set(re.findall(r"`leasehold_(\w+)`", shared))
 
 
+def test_a_client_without_acquires_exports_no_success_ratio(backend: Backend) -> None:
+    metrics = backend.metrics()
+
+    assert metrics["attempts_total"] == 0
+    assert "success_ratio" not in metrics
+
+
 def test_a_deleted_lock_that_the_release_finds_is_a_loss_by_the_store(
     backend: Backend, locks: Locks, url: str, name: str
 ) -> None:

@@ -47,6 +47,7 @@ fn check_lock_metrics(url: &str, dir: TestDir) {
         (1.0, 0.0)
     );
     assert_eq!(empty.get("leasehold_attempts_total"), 0.0);
+    assert_eq!(empty.find("leasehold_success_ratio", None), None);
     let mut holder = env.start(
         "holder",
         &["run", "order 1: é", "--ttl", "30s", "--", "sleep", "300"],

@@ -181,15 +181,16 @@ class _Gauges:
             self._ended += 1
             self._hold_time += seconds
 
-    def _success(self) -> float:
-        return self._grants / self._finished if self._finished else 1.0
+    def _success(self) -> float | None:
+        return self._grants / self._finished if self._finished else None
 
     def _mean_hold(self) -> float:
         return self._hold_time / max(self._ended, 1)
 
-    def _callback(self, read: Callable[[], float]) -> Callable[[object], list[Observation]]:
+    def _callback(self, read: Callable[[], float | None]) -> Callable[[object], list[Observation]]:
         def observe(_options: object) -> list[Observation]:
             with self._mutex:
-                return [Observation(read())]
+                value = read()
+            return [] if value is None else [Observation(value)]
 
         return observe

@@ -5,6 +5,7 @@ use crate::observers::outcome_labels::{error_label, failure_label, loss_label, r
 use metrics::{
     Counter, Gauge, Histogram, Key, Label, Level, Metadata, Recorder, SharedString, Unit,
 };
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -57,7 +58,6 @@ pub(super) struct Instruments {
 impl Instruments {
     pub(super) fn register(recorder: &dyn Recorder, group: Option<&SharedString>) -> Instruments {
         let scope = MetricScope { recorder, group };
-        let success_ratio = scope.gauge("leasehold_success_ratio", Unit::Count, SUCCESS_HELP);
 
         Instruments {
             attempts: scope.counter("leasehold_attempts_total", "Attempts to acquire"),
@@ -131,7 +131,7 @@ impl Instruments {
                 "Time from a release to its reply",
                 None,
             ),
-            success_ratio: SuccessRatio::new(success_ratio),
+            success_ratio: SuccessRatio::new(group),
             mean_hold: MeanDuration::new(scope.gauge(
                 "leasehold_mean_hold_seconds",
                 Unit::Seconds,
@@ -140,7 +140,7 @@ impl Instruments {
         }
     }
 
-    pub(super) fn record(&self, event: &LockEvent) {
+    pub(super) fn record(&self, event: &LockEvent, recorder: &dyn Recorder) {
         match event.kind() {
             EventKind::Attempt => {
                 self.attempts.increment(1);
@@ -151,10 +151,10 @@ impl Instruments {
                 self.held.increment(1.0);
                 self.grants.increment(1);
                 self.acquire_granted.record(event.elapsed());
-                self.success_ratio.add_success();
+                self.success_ratio.add_success(recorder);
             }
             EventKind::Failed(reason) => {
-                self.record_failure(failure_label(reason), event.elapsed())
+                self.record_failure(failure_label(reason), event.elapsed(), recorder)
             }
             EventKind::Released(result) => {
                 self.releases.get(release_label(result)).increment(1);
@@ -194,7 +194,7 @@ impl Instruments {
         }
     }
 
-    fn record_failure(&self, cause: &'static str, elapsed: Duration) {
+    fn record_failure(&self, cause: &'static str, elapsed: Duration, recorder: &dyn Recorder) {
         self.waiting.decrement(1.0);
         self.failures.get(cause).increment(1);
         self.acquire_failed.get(cause).record(elapsed);
@@ -202,7 +202,7 @@ impl Instruments {
         // `spent` is the label of a grant that arrived too late to be used. The ratio is defined
         // without those: see `SUCCESS_HELP`.
         if cause != "spent" {
-            self.success_ratio.add_failure();
+            self.success_ratio.add_failure(recorder);
         }
     }
 
@@ -310,42 +310,47 @@ impl<T> Labelled<T> {
     }
 }
 
-/// A gauge of the share of successes. It is 1 before the first outcome.
+/// A gauge of the share of successes. It is registered at the first outcome, since any initial value
+/// would distort the average of a fleet.
 struct SuccessRatio {
     successes: AtomicU64,
     failures: AtomicU64,
-    gauge: Gauge,
+    group: Option<SharedString>,
+    gauge: OnceLock<Gauge>,
 }
 
 impl SuccessRatio {
-    fn new(gauge: Gauge) -> SuccessRatio {
-        gauge.set(1.0);
+    fn new(group: Option<&SharedString>) -> SuccessRatio {
         SuccessRatio {
             successes: AtomicU64::new(0),
             failures: AtomicU64::new(0),
-            gauge,
+            group: group.cloned(),
+            gauge: OnceLock::new(),
         }
     }
 
-    fn add_success(&self) {
-        self.successes.fetch_add(1, Ordering::SeqCst);
-        // Without failures the gauge stays at 1 and need not be set.
-        if self.failures.load(Ordering::SeqCst) > 0 {
-            self.publish();
+    fn add_success(&self, recorder: &dyn Recorder) {
+        let is_first = self.successes.fetch_add(1, Ordering::SeqCst) == 0;
+        // Without failures the gauge stays at 1 and need not be set again.
+        if is_first || self.failures.load(Ordering::SeqCst) > 0 {
+            self.publish(recorder);
         }
     }
 
-    fn add_failure(&self) {
+    fn add_failure(&self, recorder: &dyn Recorder) {
         self.failures.fetch_add(1, Ordering::SeqCst);
-        self.publish();
+        self.publish(recorder);
     }
 
-    fn publish(&self) {
-        set_from_sums(
-            &self.gauge,
-            [&self.successes, &self.failures],
-            |good, bad| good / (good + bad),
-        );
+    fn publish(&self, recorder: &dyn Recorder) {
+        let gauge = self.gauge.get_or_init(|| {
+            let group = self.group.as_ref();
+            let scope = MetricScope { recorder, group };
+            scope.gauge("leasehold_success_ratio", Unit::Count, SUCCESS_HELP)
+        });
+        set_from_sums(gauge, [&self.successes, &self.failures], |good, bad| {
+            good / (good + bad)
+        });
     }
 }
 

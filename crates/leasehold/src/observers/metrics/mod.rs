@@ -21,7 +21,7 @@ type GroupFn = dyn Fn(&ResourceName) -> SharedString + Send + Sync;
 ///
 /// All metric names begin with `leasehold_`, and the
 /// [manual](https://github.com/OWNER/leasehold/blob/main/docs/operations/telemetry.md) lists them.
-/// Every metric is registered at zero on the first event, so that alerts see the first loss as an
+/// Every counter is registered at zero on the first event, so that alerts see the first loss as an
 /// increase. Resource names are not labels, since each would add a series to every metric: use
 /// [`Metrics::by`] to group resources. Clients that share an observer are counted together.
 ///
@@ -91,8 +91,8 @@ impl Metrics {
         self
     }
 
-    /// Registers every metric now, at zero, instead of at the first event. Does nothing with
-    /// [`Metrics::by`], whose groups are not known yet.
+    /// Registers the metrics now, at zero, instead of at the first event. The success ratio follows
+    /// with the first result. Does nothing with [`Metrics::by`], whose groups are not known yet.
     pub fn register(&self) {
         if self.group_of.is_none() {
             self.ungrouped();
@@ -148,10 +148,12 @@ impl Observer for Metrics {
             return self.with_recorder(|recorder| count_server_failure(recorder, server));
         }
 
-        match &self.group_of {
-            None => self.ungrouped().record(event),
-            Some(group) => self.for_group(group(&event.resource)).record(event),
-        }
+        self.with_recorder(|recorder| match &self.group_of {
+            None => self.ungrouped().record(event, recorder),
+            Some(group) => self
+                .for_group(group(&event.resource))
+                .record(event, recorder),
+        });
     }
 
     // `saw` and `is_prompt` are the earlier names of `on_event` and `is_inline`. An observer that

@@ -21,6 +21,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.WeakHashMap;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.LongAdder;
 import java.util.stream.DoubleStream;
 import org.jspecify.annotations.Nullable;
@@ -66,6 +67,7 @@ public final class LeaseholdMetrics implements MeterBinder {
   private final LongAdder held = new LongAdder();
   private final LongAdder endedHolds = new LongAdder();
   private final LongAdder heldMicros = new LongAdder();
+  private final AtomicBoolean hasSuccessRatio = new AtomicBoolean();
 
   /** Starts to observe a client. */
   public LeaseholdMetrics(Leasehold locks) {
@@ -80,9 +82,6 @@ public final class LeaseholdMetrics implements MeterBinder {
         .description("Attempts that wait at present")
         .register(meters);
     Gauge.builder("leasehold.held", held::sum).description("Holds at present").register(meters);
-    Gauge.builder("leasehold.success.ratio", this::successRatio)
-        .description("The share of finished attempts that were granted")
-        .register(meters);
     TimeGauge.builder("leasehold.mean.hold", this::meanHoldNanos, NANOSECONDS)
         .description("Mean time of all holds that ended")
         .register(meters);
@@ -116,10 +115,18 @@ public final class LeaseholdMetrics implements MeterBinder {
     }
   }
 
+  /** Called after a result, since any initial value would distort the average of a fleet. */
+  private void registerSuccessRatio() {
+    if (hasSuccessRatio.compareAndSet(false, true)) {
+      Gauge.builder("leasehold.success.ratio", this::successRatio)
+          .description("The share of finished attempts that were granted")
+          .register(meters);
+    }
+  }
+
   private double successRatio() {
     double granted = grants.doubleValue();
-    double ended = granted + failures.doubleValue();
-    return ended == 0 ? 1 : granted / ended;
+    return granted / (granted + failures.doubleValue());
   }
 
   private double meanHoldNanos() {
@@ -182,6 +189,8 @@ public final class LeaseholdMetrics implements MeterBinder {
         failures.increment();
         failureCounter(attempt.outcome()).increment();
       }
+      registerSuccessRatio();
+
       String description = "From an attempt to its grant or failure";
       waits
           .computeIfAbsent(

@@ -61,6 +61,7 @@ class OperationsTest {
       Leasehold locks = app.getBean(Leasehold.class);
       locks.ping(Duration.ofMinutes(2));
       PrometheusMeterRegistry prometheus = app.getBean(PrometheusMeterRegistry.class);
+      assertThat(prometheus.scrape()).doesNotContain("leasehold_success_ratio");
 
       app.getBean(Service.class).run();
       locks.acquire("a");
