@@ -1,9 +1,9 @@
 //! `leasehold doctor` on PostgreSQL and MySQL.
 
 use super::{HEALTHY_CONFIG, Report, TestEnv, doctor_at};
-use crate::support::{TestDir, code, err};
+use crate::support::{TestDir, code, err, wait_for};
 use leasehold_testkit::mysql::MysqlServer;
-use leasehold_testkit::postgres::PostgresServer;
+use leasehold_testkit::postgres::{PostgresServer, find_program};
 use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::process::Stdio;
@@ -57,6 +57,44 @@ fn unsafe_postgres_settings_are_reported() {
         run_doctor(&dir, &server.url()).problems(),
         ["postgres.fsync"]
     );
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+fn old_snapshot_is_reported_only_with_many_dead_rows() {
+    let dir = TestDir::new();
+    let server = PostgresServer::start();
+    let url = server.url();
+    dir.output(&["acquire", "a", "--ttl", "1h", "--url", &url]);
+    let warns = || run_doctor(&dir, &url).ids().contains("postgres.snapshot");
+
+    let psql = find_program("psql");
+    let report = dir.command(
+        psql.to_str().unwrap(),
+        &[&url, "-Xc", "SELECT pg_sleep(600)"],
+    );
+    let _report = dir.start_command("report", report);
+    let pid = wait_for("the report", || {
+        server
+            .query("SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
+            .pop()
+    });
+    assert!(!warns());
+
+    server.query(
+        "DO 'BEGIN FOR i IN 1..5500 LOOP
+           UPDATE leasehold.lock SET body = body WHERE name = ''a''; COMMIT;
+         END LOOP; END'",
+    );
+    wait_for("the warning", || warns().then_some(()));
+    assert!(
+        run_doctor(&dir, &url)
+            .remedy("postgres.snapshot")
+            .contains(&pid)
+    );
+
+    server.query(&format!("SELECT pg_terminate_backend({pid})"));
+    wait_for("the end of the warning", || (!warns()).then_some(()));
 }
 
 #[test]

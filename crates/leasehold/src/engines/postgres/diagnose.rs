@@ -18,6 +18,7 @@ use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tokio_postgres::types::Type;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -92,6 +93,19 @@ pub(crate) async fn diagnose(
         .remedy("connect to the server itself")
     });
 
+    if !value("snapshot_owner").is_empty() {
+        let observed = format!(
+            "the lock table has {} dead rows, which {} may still read",
+            value("dead_rows"),
+            value("snapshot_owner")
+        );
+        findings.push(
+            Finding::warning("postgres.snapshot", "an old snapshot slows busy locks", observed)
+                .means("Each request for a lock steps through the old versions of its row. End that transaction, or move the locks to a database without long transactions.")
+                .remedy(format!("psql -x -c {}", quoted(value("snapshot_details")))),
+        );
+    }
+
     findings.push(check_schemas(value("schemas"), value("schema")));
     if value("timeline").is_empty() {
         findings.push(
@@ -158,6 +172,19 @@ async fn read_settings(
         .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
         .collect::<Result<BTreeMap<_, _>, _>>()
         .map_err(column_error)?;
+
+    // A server may restrict its statistics, so an error is ignored.
+    let schema = [(&opener.target.sql.schema_name as _, Type::TEXT)];
+    let snapshots = drive(
+        session.client.query_typed(sql::OLD_SNAPSHOT, &schema),
+        &mut io,
+    )
+    .await;
+    for row in snapshots.ok_or_else(closed_error)?.unwrap_or_default() {
+        for name in ["dead_rows", "snapshot_owner", "snapshot_details"] {
+            settings.insert(name.to_owned(), row.try_get(name).map_err(column_error)?);
+        }
+    }
 
     let timeline = match drive(session.client.query_typed_one(sql::READ_TIMELINE, &[]), io).await {
         Some(Ok(row)) => row.try_get(0).map_err(column_error)?,

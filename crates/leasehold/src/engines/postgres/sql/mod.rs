@@ -100,6 +100,9 @@ const EDIT_TYPES: [Type; 16] = [
 #[cfg(feature = "diagnose")]
 pub(super) const SETTINGS: &str = include_str!("settings.sql");
 
+#[cfg(feature = "diagnose")]
+pub(super) const OLD_SNAPSHOT: &str = include_str!("old_snapshot.sql");
+
 /// The statements for the tables of one schema.
 #[derive(Clone, Debug)]
 pub(super) struct Sql {
