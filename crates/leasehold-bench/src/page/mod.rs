@@ -142,10 +142,14 @@ fn headlines(all: &[Measurement]) -> [(&'static str, String); 8] {
 /// Formats the lowest and the highest ratio of these cases.
 fn ratio_span<'a>(cases: impl Iterator<Item = &'a CaseRuns>) -> String {
     let ratios: Vec<f64> = cases.map(|runs| hold_ratio(runs, FIRST_PEER)).collect();
-    match spread(&ratios) {
-        Some(ratios) => format!("{}–{}", two_digits(ratios.min), two_digits(ratios.max)),
-        None => "–".into(),
+    let Some(ratios) = spread(&ratios) else {
+        return "–".into();
+    };
+    let [min, max] = [ratios.min, ratios.max].map(two_digits);
+    if min == max {
+        return min;
     }
+    format!("{min}–{max}")
 }
 
 fn lowest_ratio(all: &[Measurement]) -> String {
@@ -326,6 +330,9 @@ fn with_range(values: &[f64]) -> String {
         return "–".into();
     };
     let [median, min, max] = [values.median, values.min, values.max].map(two_digits);
+    if min == max {
+        return median;
+    }
     format!("{median} ({min}–{max})")
 }
 
@@ -386,6 +393,12 @@ mod tests {
         assert_eq!(page.matches(&["2.0 (0.50–3.0)"; 3].join("<br>")).count(), 7);
         assert_eq!(page.matches("2.0 (0.50–3.0)").count(), 76);
         assert!(!page.contains('{'), "{page}");
+    }
+
+    #[test]
+    fn range_with_equal_ends_is_omitted() {
+        assert_eq!(with_range(&[1.46, 1.5, 1.54]), "1.5");
+        assert_eq!(with_range(&[1.44, 1.5, 1.54]), "1.5 (1.4–1.5)");
     }
 
     #[test]
