@@ -20,6 +20,8 @@ use crate::request::ReleaseReply;
 use crate::time::Instant;
 use core::time::Duration;
 
+const DEFAULT_MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
+
 #[derive(Debug)]
 pub(super) struct Releasing {
     /// When the next release is due. It stays `Some` while that release is in flight, and becomes
@@ -40,6 +42,7 @@ pub(super) struct Releasing {
     /// would be lost if the caller exited. This is not the time at which the cooldown ends.
     pub(super) cooldown_due: Option<Instant>,
     pub(super) failures: u32,
+    pub(super) max_retry_delay: Duration,
     /// True if the store may have executed a claim request after the release whose reply is
     /// pending. Another release then follows that reply.
     pub(super) must_repeat: bool,
@@ -62,8 +65,17 @@ impl Releasing {
             is_awaited: false,
             cooldown_due: None,
             failures: 0,
+            max_retry_delay: DEFAULT_MAX_RETRY_DELAY,
             must_repeat: false,
         }
+    }
+
+    /// A release with a cooldown keeps several attempts for the end of its lease.
+    fn backoff_limit(&self, now: Instant) -> Duration {
+        let time_left = self.cooldown_due.unwrap_or(Instant::FAR).since(now);
+        self.max_retry_delay
+            .min(time_left / 4)
+            .max(DEFAULT_MAX_RETRY_DELAY)
     }
 
     pub(super) fn retry_now(&mut self, now: Instant) {
@@ -95,6 +107,12 @@ impl<E: RequestError> Holder<E> {
             return None;
         };
         state.cooldown_due
+    }
+
+    pub(crate) fn slow_release_retries(&mut self, max_delay: Duration) {
+        if let Phase::Releasing(state) = &mut self.phase {
+            state.max_retry_delay = max_delay;
+        }
     }
 
     pub(super) fn release(&mut self, now: Instant) {
@@ -158,7 +176,10 @@ impl<E: RequestError> Holder<E> {
                 to_released(reply, state.expired)
             }
             Err(error) => {
-                let retry_at = now + self.jitter.backoff(state.failures, Duration::from_secs(2));
+                let retry_at = now
+                    + self
+                        .jitter
+                        .backoff(state.failures, state.backoff_limit(now));
                 state.next_release = (!error.is_permanent()).then_some(retry_at);
                 state.failures += 1;
 

@@ -295,6 +295,13 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         }
     }
 
+    /// Lets the backoff of the pending releases grow to `max_delay`, if that is more than usual.
+    pub fn slow_release_retries(&mut self, max_delay: Duration) {
+        for holder in &mut self.claims {
+            holder.slow_release_retries(max_delay);
+        }
+    }
+
     /// Makes a claim that is next in the store's queue extend its entry to a full TTL, so that its
     /// grant needs no renewal. The driver must send each request with [`Holder::terms_of`].
     pub fn extend_entry(&mut self, now: Instant, claim: ClaimId) {

@@ -463,6 +463,10 @@ impl QueueStep<'_> {
         if let Reply::Claim(Ok(reply)) = reply {
             self.record_claim_reply(claim, reply);
         }
+        if let Reply::Release(Err(_)) = reply {
+            let max_delay = self.driver.release_retry_interval();
+            self.state.machine.slow_release_retries(max_delay);
+        }
 
         let reply = map_error(reply, |error| {
             error.with_resource(&self.queue.spec.resource)

@@ -173,15 +173,28 @@ impl DetachedHold {
     /// # Cancel safety
     /// The store may still execute the release.
     pub async fn release(&self) -> Result<Released, Error> {
+        let (released, _) = self.release_or_revoke().await?;
+        Ok(released)
+    }
+
+    /// Like [`DetachedHold::release`], but also returns true if the hold was live, and so revoked.
+    ///
+    /// # Errors
+    /// Same as [`DetachedHold::release`].
+    ///
+    /// # Cancel safety
+    /// The store may still execute the release.
+    #[doc(hidden)]
+    pub async fn release_or_revoke(&self) -> Result<(Released, bool), Error> {
         let is_live = self.read_holder().await?.state == ClaimState::Live;
-        self.send_release(if is_live {
+        let mode = if is_live {
             ReleaseMode::Revoke
         } else {
             ReleaseMode::Own {
                 keep: Duration::ZERO,
             }
-        })
-        .await
+        };
+        Ok((self.send_release(mode).await?, is_live))
     }
 
     /// Releases a hold on behalf of a client that was killed. The lock then stays in cooldown for
@@ -213,6 +226,7 @@ impl DetachedHold {
         mut retry_if: impl FnMut(&Error) -> bool,
     ) -> Result<Released, Error> {
         let driver = self.session.driver();
+        let _pending = driver.count_pending_release();
         let mut delay = Duration::ZERO;
         loop {
             match self.release_abandoned(cooldown).await {
@@ -222,7 +236,9 @@ impl DetachedHold {
                 result => return result,
             }
 
-            delay = (delay * 2).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+            let max_delay = MAX_RETRY_DELAY.max(driver.release_retry_interval());
+            delay = (delay * 2).clamp(MIN_RETRY_DELAY, max_delay);
+
             // The caller's runtime may have no timers, so the driver's thread sleeps.
             let runtime = driver.runtime().clone();
             let sleep = |_| async move {

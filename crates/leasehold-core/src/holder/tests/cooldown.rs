@@ -51,3 +51,29 @@ fn cooldown_release_is_retried_until_deadline() {
         assert!((recovery.min(deadline)..=deadline).contains(&sim.now));
     }
 }
+
+#[test]
+fn slowed_release_retries_rarely_until_its_lease_nearly_ends() {
+    let ttl = Duration::from_secs(600);
+    let mut sim = TimedHolder::holding(HoldPolicy {
+        min_hold: ttl,
+        ..HoldPolicy::with_ttl(ttl)
+    });
+    let deadline = sim.holder.deadline().unwrap();
+    sim.handle(Input::Release);
+    sim.holder.slow_release_retries(Duration::from_secs(20));
+
+    let mut time_left = Vec::new();
+    while sim.now < deadline {
+        time_left.push(deadline.since(sim.now).as_secs());
+        let release = sim.request();
+        sim.handle(Input::Reply(release.no, Reply::Release(Err(Fault::Down))));
+        sim.advance_to_wake();
+    }
+
+    assert!(time_left.len() < 100, "{time_left:?}");
+    assert!(
+        time_left.iter().filter(|left| **left < 8).count() >= 3,
+        "{time_left:?}"
+    );
+}

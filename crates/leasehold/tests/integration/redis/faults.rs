@@ -68,6 +68,31 @@ async fn abandoned_hold_release_is_retried_if_callback_agrees() {
     assert!(!has_keys(&server, "rtrue"));
 }
 
+#[tokio::test]
+async fn thousands_of_abandoned_releases_back_off_further() {
+    let server = RedisServer::start();
+    let client = leasehold::Client::connect(&server.url()).await.unwrap();
+    let hold = client
+        .detached_hold("a", leasehold::ClaimId::new(1, 1))
+        .unwrap();
+    drop(server);
+    let start = std::time::Instant::now();
+
+    let releases = (0..4000).map(async |_| {
+        let mut attempts = 0;
+        let release = hold.release_abandoned_retrying(Duration::ZERO, |_| {
+            attempts += 1;
+            start.elapsed() < Duration::from_secs(5)
+        });
+        release.await.unwrap_err();
+        attempts
+    });
+    let attempts = futures_util::future::join_all(releases).await;
+
+    // A single release makes 13 attempts.
+    assert!(attempts.iter().sum::<usize>() <= 8 * attempts.len());
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn short_ttl_on_slow_network_causes_no_reconnect() {
     let server = RedisServer::start();
