@@ -244,3 +244,22 @@ fn agent_warns_once_about_cooldown_with_fallback() {
 
     assert_eq!(warns, [false, true, false]);
 }
+
+#[test]
+#[ignore = "run by `cargo xtask test --long`"]
+fn agent_without_clients_exits_during_a_long_outage() {
+    let TestEnv { server, dir } = TestEnv::new();
+    let mut agent = Agent::start(&dir, &server.url());
+    for option in ["min_hold_ms", "lock_delay_ms"] {
+        agent.acquire(json!({"name": option, "ttl_ms": 3_600_000, option: 60_000}));
+    }
+
+    drop(server);
+    let mut process = agent.disconnect();
+    process.signal("TERM");
+
+    sleep(Duration::from_secs(30));
+    assert!(!process.has_exited());
+    sleep(Duration::from_secs(30));
+    wait_for("the agent's exit", || process.has_exited().then_some(()));
+}

@@ -18,6 +18,7 @@ mod hold;
 mod instance;
 mod lines;
 mod link;
+mod presence;
 mod requests;
 mod responses;
 mod server;
@@ -40,6 +41,7 @@ use session::Session;
 use std::cell::Cell;
 use std::io::{self, ErrorKind, IsTerminal};
 use std::path::Path;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -112,21 +114,49 @@ async fn serve(args: Agent) -> Result<Code, Fault> {
         inherited => inherited,
     };
 
+    // This future counts from its first poll, so it does not concern an idle shared agent.
+    let mut cleanup_timeout = pin!(server.cleanup_timeout());
+
     match listener {
         Some(listener) if args.socket.is_some() && !args.detach => {
             serve_shared(&server, listener, args.store.quiet, shutdown).await;
         }
         Some(mut listener) => {
-            server
-                .accept(&mut listener, true, server.wait_until_unused())
-                .await;
+            let is_late = tokio::select! {
+                () = server.accept(&mut listener, true, server.wait_until_unused()) => false,
+                () = &mut cleanup_timeout => true,
+            };
             listener.remove_private_dir();
+            if is_late {
+                exit_without_cleanup(code.get());
+            }
         }
-        None => serve_stdio(&server).await?,
+        None => {
+            // `select!` must not drop the session, and with it the guards.
+            let mut serving = pin!(serve_stdio(&server));
+            tokio::select! {
+                result = &mut serving => result?,
+                () = &mut cleanup_timeout => exit_without_cleanup(code.get()),
+            }
+        }
     }
 
-    server.clients.close().await;
-    Ok(code.get())
+    let mut cleanup = pin!(async {
+        server.wait_until_empty().await;
+        server.clients.close().await;
+    });
+    tokio::select! {
+        () = &mut cleanup => Ok(code.get()),
+        () = cleanup_timeout => exit_without_cleanup(code.get()),
+    }
+}
+
+/// Exits as a killed agent would. Dropping the guards could release a lock without its lock delay.
+fn exit_without_cleanup(code: Code) -> ! {
+    print_message(
+        "warning: the store has not confirmed all releases, so some locks stay until they expire",
+    );
+    std::process::exit(code.into())
 }
 
 /// Reports an invalid URL at startup. A store that is down is accepted, since it may recover.
@@ -137,7 +167,7 @@ async fn check_url(store: &Store) -> Result<(), Fault> {
     }
 }
 
-/// Serves all clients until `shutdown`, and then those with locks until they have released them.
+/// Serves all clients until `shutdown`, and then closes each connection once it has no lock.
 async fn serve_shared(
     server: &Rc<AgentServer>,
     mut listener: AgentListener,
@@ -156,7 +186,6 @@ async fn serve_shared(
     drop(listener);
     log("accepting no new clients; exiting once the last lock is released");
     server.close_idle();
-    server.wait_until_empty().await;
 }
 
 /// Serves the parent process on stdin and stdout.

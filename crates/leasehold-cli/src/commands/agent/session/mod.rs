@@ -22,6 +22,7 @@ use super::clients::ClientPool;
 use super::hold::{AgentHold, HoldLoss, ReleaseResult, abandon_all};
 use super::lines::{Outbox, RequestReader};
 use super::link::{ConnectedClient, StoreLink};
+use super::presence::PresentClient;
 use super::requests::{
     AcquireRequest, AgentRequest, CheckRequest, CredentialsRequest, HoldRef, LockRef,
     ReleaseRequest, ResizeRequest,
@@ -86,12 +87,18 @@ pub struct SessionContext<'a> {
     pub clients: &'a Rc<ClientPool>,
     /// True once the agent is shutting down.
     pub closing: watch::Receiver<bool>,
+    /// Dropped once the client and its subprocesses are gone.
+    pub present: PresentClient,
 }
 
 impl Session {
     /// Serves one connection until the client closes it.
     pub async fn serve(
-        SessionContext { clients, closing }: SessionContext<'_>,
+        SessionContext {
+            clients,
+            closing,
+            present,
+        }: SessionContext<'_>,
         client: ClientConnection<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
     ) {
         let ClientConnection {
@@ -121,7 +128,7 @@ impl Session {
                 }
 
                 session.refresh_task.take().inspect(AbortHandle::abort);
-                session.close().await;
+                session.close(present).await;
                 clients.check_in(session.link.key());
             }
         };
@@ -589,7 +596,7 @@ impl Session {
     }
 
     /// Cancels the waits and watches of a disconnected client, and abandons its holds.
-    async fn close(&self) {
+    async fn close(&self, present: PresentClient) {
         let mut holds = Vec::new();
         for claim in self.claims.take().into_claims() {
             match claim {
@@ -598,10 +605,14 @@ impl Session {
             }
         }
 
+        if !holds.is_empty()
+            && let Some(subprocesses) = &self.subprocesses
+        {
+            subprocesses.wait_for_exit().await;
+        }
+        drop(present);
+
         if !holds.is_empty() {
-            if let Some(subprocesses) = &self.subprocesses {
-                subprocesses.wait_for_exit().await;
-            }
             abandon_all(holds, self.client()).await;
         }
 
