@@ -23,6 +23,7 @@ pub fn list(args: List) -> Result<Code, Fault> {
     let mut locks = request_once(store.connect_read_only(), async |client| {
         read_locks(client, slow_note).await
     })?;
+    let total = locks.len();
     if let Some(pattern) = &args.pattern {
         locks.retain(|lock| glob_match(pattern, lock.resource.as_str()));
     }
@@ -31,6 +32,11 @@ pub fn list(args: List) -> Result<Code, Fault> {
         print_json(&locks.iter().map(LockView::from).collect::<Vec<_>>())?;
     } else if locks.is_empty() {
         print("no lock is held or waited for\n")?;
+        if !args.store.quiet && total > 0 {
+            print_message(format_args!(
+                "the pattern matches no whole name (locks in use: {total}); to match a prefix, end it with *, as in 'deploy*'"
+            ));
+        }
         if !args.store.quiet && store.is_redis() && !store.url().contains("prefix=") {
             print_message(
                 "locks of other programs, such as redis-py, are not listed; to see one, add ?prefix= to the URL: leasehold inspect KEY",

@@ -34,8 +34,9 @@ pub fn release(args: Release) -> Result<Code, Fault> {
 fn release_claim(args: &Release, claim_id: &str) -> Result<Code, Fault> {
     let name = &args.name;
     let claim = parse_claim(claim_id)?;
-    let releasing = async |client: &Client| client.detached_hold(name, claim)?.release().await;
-    let released = with_client(&args.store.to_options(), releasing)?;
+    let (released, was_live) = with_client(&args.store.to_options(), async |client| {
+        client.detached_hold(name, claim)?.release_or_revoke().await
+    })?;
 
     let taken_by = match released {
         Released::Taken { by: id } => id.map(|id| id.to_string()),
@@ -48,6 +49,13 @@ fn release_claim(args: &Release, claim_id: &str) -> Result<Code, Fault> {
         holds: None,
     };
     print_as(args.json, &output, &(describe(&released) + "\n"))?;
+
+    if was_live && released == Released::Released && !args.store.quiet {
+        print_message(format_args!(
+            "this claim is not from `leasehold acquire`, so it was only revoked: {} stays taken until its holder releases it, or its lease expires",
+            printable(name)
+        ));
+    }
 
     Ok(if released == Released::Released {
         exit::OK

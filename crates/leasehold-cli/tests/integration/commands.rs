@@ -1,5 +1,6 @@
 //! `acquire`, `renew`, `release`, `list`, `inspect`, `completions` and `man`, and their output.
 
+use crate::support::agent::Agent;
 use crate::support::{TestDir, code, err, out, wait_for, wait_for_file};
 use serde_json::{Value, json};
 use std::process::Command;
@@ -406,4 +407,41 @@ fn url_file_may_be_a_pipe() {
         "{listed:?}"
     );
     assert_eq!(out(&listed), "no lock is held or waited for\n");
+}
+
+#[test]
+fn list_explains_a_pattern_that_hides_all_locks() {
+    let dir = TestDir::new();
+    let has_hint = |args: &[&str]| err(&dir.output(args)).contains("to match a prefix");
+    assert!(!has_hint(&["list", "deploy"]));
+
+    dir.output(&["acquire", "deploy:prod", "--ttl", "1m"]);
+
+    let listed = dir.output(&["list", "deploy"]);
+    assert_eq!(out(&listed), "no lock is held or waited for\n");
+    assert!(has_hint(&["list", "deploy"]));
+    assert!(!has_hint(&["list", "deploy*"]));
+    assert!(!has_hint(&["list", "deploy", "--quiet"]));
+}
+
+#[test]
+fn release_says_if_it_has_only_revoked_a_claim() {
+    let dir = TestDir::new();
+    let mut agent = Agent::start(&dir, &dir.url());
+    agent.acquire(json!({"name": "live"}));
+    dir.output(&["acquire", "detached", "--ttl", "1m"]);
+
+    for (name, is_revoked) in [("live", true), ("detached", false)] {
+        let holder = agent.holders(name).remove(0);
+        let output = dir.output(&[
+            "release",
+            name,
+            "--claim",
+            holder["claim"].as_str().unwrap(),
+        ]);
+
+        assert_eq!((code(&output), out(&output).as_str()), (0, "released\n"));
+        assert_eq!(err(&output).contains("only revoked"), is_revoked);
+        assert_eq!(agent.is_free(name), !is_revoked);
+    }
 }
