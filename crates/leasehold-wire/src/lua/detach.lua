@@ -21,7 +21,8 @@ local now_ms = math.floor(now_us / 1000)
 local since_ms = string.format('%.0f', now_ms)
 local old_entry = call('HGET', CLAIMS, claim)
 if old_entry then
-  local old_since_ms, old_token = string.match(old_entry, '^(%d+) %l (%w+) ')
+  -- An entry that still says `w` has the age of the wait.
+  local old_since_ms, old_token = string.match(old_entry, '^(%d+) [hd] (%w+) ')
   since_ms = old_since_ms or since_ms
   if token == UNKNOWN_TOKEN then token = old_token or token end
 end

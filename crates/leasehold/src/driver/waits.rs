@@ -67,10 +67,14 @@ impl QueueStep<'_> {
 
     pub(super) fn record_claim_reply(&mut self, claim: ClaimId, reply: ClaimReply) {
         match reply {
-            ClaimReply::Busy(_) => self.advance_wait(claim, WaitStage::OutsideQueue),
+            ClaimReply::Busy(_) if self.queue.mode == QueueMode::Wait => {
+                let marks = &self.driver.monitoring.overload_marks;
+                marks.mark(&self.queue.spec.resource, self.now);
+                self.advance_wait(claim, WaitStage::OutsideQueue);
+            }
             ClaimReply::Queued(_) => self.advance_wait(claim, WaitStage::Queued),
             ClaimReply::Granted(_) => self.advance_wait(claim, WaitStage::Granted),
-            ClaimReply::Stale => {}
+            ClaimReply::Busy(_) | ClaimReply::Stale => {}
         }
     }
 

@@ -8,6 +8,7 @@
 use super::Reply;
 use super::labels::Labels;
 use super::overload::Overloads;
+use super::overload_marks::OverloadMarks;
 use super::usage::UsageCounter;
 use leasehold_core::{ClaimId, Grant, ReqNo};
 use std::cell::RefCell;
@@ -72,6 +73,7 @@ pub(crate) enum Parked {
 #[derive(Debug, Default)]
 pub(crate) struct Monitoring {
     pub(crate) usage: UsageCounter,
+    pub(crate) overload_marks: OverloadMarks,
     /// How many locks the latest `Client::list` has read, and the total.
     pub(crate) list_progress: Mutex<(usize, usize)>,
 }
@@ -142,7 +144,6 @@ impl EventSender {
         EventSender { monitoring, ..self }
     }
 
-    #[cfg(feature = "redis")]
     pub(crate) fn monitoring(&self) -> &Monitoring {
         &self.monitoring
     }

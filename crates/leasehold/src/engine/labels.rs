@@ -83,8 +83,7 @@ impl Labels {
     }
 }
 
-/// Inserts the field `labels` before the last `}` of `client_json`. `None` if no label fits, or
-/// there is none.
+/// Adds the field `labels` to `client_json`. `None` if no label fits, or there is none.
 fn append_labels<'a>(
     client_json: &str,
     labels: impl Iterator<Item = (&'a u64, &'a Arc<str>)>,
@@ -103,8 +102,13 @@ fn append_labels<'a>(
         return None;
     }
 
+    append_field(client_json, "labels", &format!("{{{}}}", fields.join(",")))
+}
+
+/// Inserts a field before the last `}` of `client_json`. `value` is JSON.
+pub(super) fn append_field(client_json: &str, name: &str, value: &str) -> Option<String> {
     let (start, end) = client_json.split_at(client_json.rfind('}')?);
-    Some(format!("{start},\"labels\":{{{}}}{end}", fields.join(",")))
+    Some(format!("{start},\"{name}\":{value}{end}"))
 }
 
 /// Encodes a JSON string with all non-ASCII characters escaped. Each write of a lock carries the
@@ -130,6 +134,12 @@ pub(crate) struct StoredClient {
     about: ClientInfo,
     #[serde(default)]
     labels: HashMap<String, String>,
+    /// The [mark](super::overload_marks) in a lock's record.
+    #[serde(default)]
+    overloaded: bool,
+    /// The marks in a Redis registry.
+    #[serde(default)]
+    overloaded_locks: Vec<String>,
     /// The client's counts of its holds, for monitors. `None` if it reports none.
     #[cfg_attr(
         not(feature = "redis"),
@@ -141,6 +151,14 @@ pub(crate) struct StoredClient {
 impl StoredClient {
     pub(crate) fn from_json(json: &[u8]) -> Option<StoredClient> {
         serde_json::from_slice(json).ok()
+    }
+
+    pub(crate) fn reports_overload(&self, resource: &ResourceName) -> bool {
+        self.overloaded
+            || self
+                .overloaded_locks
+                .iter()
+                .any(|name| name == resource.as_str())
     }
 
     /// Returns the client info, with the claim's own label if it has one.

@@ -5,6 +5,7 @@ mod events;
 pub(crate) mod labels;
 pub(crate) mod location;
 pub(crate) mod overload;
+mod overload_marks;
 mod pending_replies;
 pub(crate) mod usage;
 
@@ -473,6 +474,8 @@ pub struct Inspection {
     pub waiters: Vec<ClaimInfo>,
     /// True if the queue is longer than `waiters`. Redis lists only its first 1,000 entries.
     pub has_more_waiters: bool,
+    /// True if waiters may be polling outside the queue, as one of its clients has recently reported.
+    pub is_overloaded: bool,
     /// The total number of permits; `None` for a mutex, or if there is no holder.
     pub permits: Option<u32>,
 }
@@ -485,8 +488,17 @@ impl Inspection {
             holders: Vec::new(),
             waiters: Vec::new(),
             has_more_waiters: false,
+            is_overloaded: false,
             permits: None,
         }
+    }
+
+    /// Returns the clients whose info is current. That of a cooldown or a detached hold may be old.
+    pub(crate) fn live_clients(&self) -> impl Iterator<Item = u64> {
+        let claims = self.holders.iter().chain(&self.waiters);
+        claims
+            .filter(|info| info.state == ClaimState::Live)
+            .filter_map(|info| Some(info.claim?.client()))
     }
 
     /// True if both have the same holders in the same states, and agree on whether each holder's

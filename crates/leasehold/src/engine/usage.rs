@@ -14,6 +14,7 @@
     allow(dead_code, reason = "only Redis has reports")
 )]
 
+use super::labels::append_field;
 use crate::runtime::Unpoisoned;
 use leasehold_core::{Instant, ResourceName};
 use rustc_hash::FxHashMap;
@@ -185,10 +186,7 @@ impl UsageCounter {
     pub(crate) fn append_report(&self, client_json: &str) -> Option<String> {
         let report = self.state.locked().report.clone();
         let report = serde_json::to_string(&report).ok()?;
-        Some(format!(
-            "{},\"usage\":{report}}}",
-            client_json.strip_suffix('}')?
-        ))
+        append_field(client_json, "usage", &report)
     }
 }
 

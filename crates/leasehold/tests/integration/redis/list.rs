@@ -420,3 +420,31 @@ async fn follower_polls_with_backoff_if_tracking_is_denied() {
         "{reads} reads, {subscriptions} subscriptions"
     );
 }
+
+#[tokio::test]
+async fn age_of_a_hold_excludes_its_wait() {
+    let server = RedisServer::start();
+    let client = leasehold::Client::connect(&server.url()).await.unwrap();
+    let other = leasehold::Client::connect(&server.url()).await.unwrap();
+    let first = other.mutex("a").unwrap().acquire().await.unwrap();
+    let lock = client.mutex("a").unwrap();
+    let waiter = tokio::spawn(async move { lock.acquire().await });
+    until("the wait is not listed", async || {
+        let waiters = other.inspect("a").await.unwrap().waiters;
+        waiters.first().and_then(|waiter| waiter.since) > Some(Duration::from_millis(300))
+    })
+    .await;
+
+    let released_at = Instant::now();
+    first.release().await.unwrap();
+    let second = waiter.await.unwrap().unwrap();
+
+    let assert_age = async || {
+        let age = other.inspect("a").await.unwrap().holders[0].since;
+        let rounding = Duration::from_millis(5);
+        assert!(age <= Some(released_at.elapsed() + rounding), "{age:?}");
+    };
+    assert_age().await;
+    second.detach().await.unwrap();
+    assert_age().await;
+}

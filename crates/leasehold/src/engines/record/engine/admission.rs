@@ -121,6 +121,13 @@ impl<S: RecordStore> Locks<S> {
     /// True if a queued waiter may keep refreshing its entry.
     pub(super) fn may_stay(&self, record: &Record, now: Instant, request: &Request) -> bool {
         let limit = self.queue_limit(record, request);
+
+        // A client whose waiters are all outside the queue cannot report them.
+        if record.places.len() >= limit.min(S::QUEUE_LIMIT.max_len) {
+            let marks = &self.claims.events.monitoring().overload_marks;
+            marks.mark(&request.resource, self.runtime.now());
+        }
+
         let ahead = record.waiters_before(now, request.claim);
         if ahead >= S::QUEUE_LIMIT.max_len {
             return false;

@@ -75,14 +75,19 @@ impl<S: RecordStore> Locks<S> {
         is_supported && record.is_editable(now) && ClientLines::new(text, "").all_edit(record)
     }
 
-    /// Returns this client's line in the record of a lock, with the labels of its claims there.
+    /// Returns this client's line in the record of a lock, with its labels and its overload mark.
     pub(super) fn own_line(&self, name: &ResourceName) -> Cow<'_, str> {
-        let labelled = self
-            .claims
-            .events
-            .labels()
-            .append_for_resource(name, &self.client_line);
-        labelled.map_or(Cow::Borrowed(&self.client_line), Cow::Owned)
+        let events = &self.claims.events;
+        let marks = &events.monitoring().overload_marks;
+
+        let mut line = Cow::Borrowed(self.client_line.as_str());
+        if let Some(labelled) = events.labels().append_for_resource(name, &line) {
+            line = Cow::Owned(labelled);
+        }
+        if let Some(marked) = marks.append_for_resource(name, &line, &self.runtime) {
+            line = Cow::Owned(marked);
+        }
+        line
     }
 
     /// See [`RecordStore::send_to_foreign_queue`].

@@ -157,5 +157,12 @@ pub(crate) fn inspect(resource: ResourceName, stored: &Stored) -> Result<Inspect
         .map(|entry| ClaimInfo::new(entry, info_of(entry.claim)))
         .collect();
 
-    Ok(inspection)
+    let is_overloaded = inspection
+        .live_clients()
+        .filter_map(|id| clients.get(&id))
+        .any(|client| client.reports_overload(&inspection.resource));
+    Ok(Inspection {
+        is_overloaded,
+        ..inspection
+    })
 }

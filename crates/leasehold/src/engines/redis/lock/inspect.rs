@@ -444,7 +444,7 @@ fn to_inspection(
 
     let describe = |claim, lease_left| ClaimInfo {
         lease_left,
-        ..claim_info(registries, &resource, claim, view.now_us)
+        ..holder_info(registries, &resource, claim, view.now_us)
     };
 
     let ttl = view.holder.left;
@@ -478,17 +478,44 @@ fn to_inspection(
 
     let waiters = view.waiters.iter().map(|waiter| ClaimInfo {
         token: None,
-        ..describe(waiter.claim, Some(waiter.left))
+        lease_left: Some(waiter.left),
+        ..claim_info(registries, &resource, waiter.claim, view.now_us)
     });
 
     let holders = holder.into_iter().collect();
     let waiters = waiters.collect();
-    Inspection {
+    let lock = Inspection {
         holders,
         waiters,
         has_more_waiters: snapshot.has_more_waiters,
         ..Inspection::free(resource)
+    };
+
+    let is_overloaded = lock
+        .live_clients()
+        .filter_map(|id| registries.get(&id)?.info.as_ref())
+        .any(|client| client.reports_overload(&lock.resource));
+    Inspection {
+        is_overloaded,
+        ..lock
     }
+}
+
+/// Describes a holder. Until its client has registered the grant, the age of its hold is unknown.
+pub(crate) fn holder_info(
+    registries: &Registries,
+    resource: &ResourceName,
+    claim: ClaimId,
+    now_us: u64,
+) -> ClaimInfo {
+    let mut info = claim_info(registries, resource, claim, now_us);
+    let entry = registries
+        .get(&claim.client())
+        .and_then(|registry| registry.claims.get(&claim));
+    if entry.is_some_and(|entry| entry.state == HoldState::Waiting) {
+        info.since = None;
+    }
+    info
 }
 
 /// Describes a claim from the registries. `now_us` is the server's time.

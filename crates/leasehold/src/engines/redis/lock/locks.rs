@@ -113,15 +113,17 @@ pub(crate) enum SendKind {
 }
 
 impl Locks {
-    /// Returns the client info for the registry, with claim labels and usage counts.
+    /// Returns the client info for the registry, with claim labels, overload marks and usage counts.
     pub(crate) fn client_info(&self) -> String {
         let labelled = self.events.labels().append_all(&self.base_info);
         let info = labelled.unwrap_or_else(|| self.base_info.clone());
-        self.events
-            .monitoring()
-            .usage
-            .append_report(&info)
-            .unwrap_or(info)
+
+        let monitoring = self.events.monitoring();
+        let marked = monitoring
+            .overload_marks
+            .append_all(&info, self.runtime.now());
+        let info = marked.unwrap_or(info);
+        monitoring.usage.append_report(&info).unwrap_or(info)
     }
 
     pub(crate) fn claims(&self) -> MutexGuard<'_, ClaimTable> {

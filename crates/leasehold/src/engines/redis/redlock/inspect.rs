@@ -8,7 +8,8 @@ use super::Quorum;
 use super::member::Member;
 use crate::engine::{ClaimInfo, ClaimState, Inspection};
 use crate::engines::redis::lock::inspect::{
-    MAX_CONCURRENCY, Registries, claim_info, read_all_registries, read_lock, read_registries,
+    MAX_CONCURRENCY, Registries, claim_info, holder_info, read_all_registries, read_lock,
+    read_registries,
 };
 use crate::engines::redis::transport::connection::Connection;
 use crate::error::Error;
@@ -217,7 +218,16 @@ fn merge_registries(registries: Vec<Registries>) -> Registries {
 
         for (claim, entry) in registry.claims {
             let existing = target.claims.entry(claim).or_insert_with(|| entry.clone());
-            existing.since_ms = existing.since_ms.min(entry.since_ms);
+
+            // A server that has missed the grant still has the start of the wait.
+            let is_waiting = entry.state == HoldState::Waiting;
+            if is_waiting == (existing.state == HoldState::Waiting) {
+                existing.since_ms = existing.since_ms.min(entry.since_ms);
+            } else if !is_waiting {
+                existing.since_ms = entry.since_ms;
+                existing.state = entry.state;
+            }
+
             existing.token = existing.token.max(entry.token);
             if entry.state == HoldState::Detached {
                 existing.state = HoldState::Detached;
@@ -235,10 +245,6 @@ fn merge_views(
     registries: &Registries,
 ) -> Inspection {
     let now_us = views.first().map_or(0, |view| view.lock.now_us);
-    let describe = |claim, lease_left| ClaimInfo {
-        lease_left,
-        ..claim_info(registries, &resource, claim, now_us)
-    };
 
     let holder = find_holder(quorum, views).map(|(record, left)| {
         match parse_vote(&LockState {
@@ -246,7 +252,7 @@ fn merge_views(
             left,
         }) {
             Some(vote) => {
-                let info = describe(vote.claim, left);
+                let info = holder_info(registries, &resource, vote.claim, now_us);
                 // The key outlives the lease by the lock delay, during which the lock is in
                 // cooldown.
                 let expired = left.is_some_and(|left| left <= vote.lock_delay);
@@ -265,6 +271,7 @@ fn merge_views(
                 ClaimInfo {
                     state,
                     token,
+                    lease_left: left,
                     ..info
                 }
             }
@@ -293,7 +300,8 @@ fn merge_views(
         if !is_listed {
             waiters.push(ClaimInfo {
                 token: None,
-                ..describe(claim, left)
+                lease_left: left,
+                ..claim_info(registries, &resource, claim, now_us)
             });
         }
     }
