@@ -111,6 +111,17 @@ groups:
         annotations:
           summary: "{{ $value }} clients wait for the lock {{ $labels.resource }}"
           description: "See docs/operations/on-call.md, 'Find the lock holder'."
+      - alert: LeaseholdLockOverloaded
+        # Its queue can be short or empty. The ranges bridge the moments in which all waiters are queued.
+        expr: |
+          max_over_time(leasehold_resource_overloaded[2m]) == 1
+            and on (instance, resource) (max_over_time(leasehold_resource_blocked_waiters[2m]) > 0 or increase(leasehold_resource_hand_offs_total[5m]) > 10)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "More clients wait for the lock {{ $labels.resource }} than it can serve"
+          description: "Its queue is full, or its waiters keep timing out. See docs/reference/guarantees.md, 'Overloaded locks'."
       - alert: LeaseholdHeldLong
         expr: |
           leasehold_resource_hold_seconds > 3600

@@ -10,6 +10,9 @@ use leasehold::{ClaimId, ClaimState, Inspection, LockUsage};
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
+/// An overload lasts so long after the last poll that showed it, since a free lock shows none.
+const OVERLOAD_TTL: Duration = Duration::from_secs(15);
+
 /// Tracks one lock across polls.
 #[derive(Debug, Default)]
 pub struct LockTracker {
@@ -19,6 +22,8 @@ pub struct LockTracker {
     pub waits: Vec<TrackedClaim>,
     /// Since when the lock has had waiters but no holder.
     pub idle_since: Option<Duration>,
+    /// Set while it may have more waiters than `waits`.
+    pub(super) overloaded_until: Option<Duration>,
     /// How many permits its holders share; `None` for a mutex.
     pub permits: Option<u32>,
     /// A lower bound of its holds per second.
@@ -45,6 +50,11 @@ impl LockTracker {
         self.holds.is_empty() && self.waits.is_empty()
     }
 
+    /// Returns true if its number of waiters is only a lower bound.
+    pub fn is_overloaded(&self) -> bool {
+        self.overloaded_until.is_some()
+    }
+
     /// Returns how many of its `holds` are cooldowns.
     pub fn cooldowns(&self) -> usize {
         self.holds
@@ -53,10 +63,10 @@ impl LockTracker {
             .count()
     }
 
-    /// Returns true if it is in use. A lock that was free at the last poll counts too, if clients
-    /// have reported recent holds and it has at least one hold per second.
+    /// Returns true if it is in use. A lock that was free at the last poll counts too if it is
+    /// overloaded, or if clients have reported recent holds and it has at least one hold per second.
     pub fn is_shown(&self) -> bool {
-        !self.is_free() || (self.recent_holds > 0.0 && self.rate >= 1.0)
+        !self.is_free() || self.is_overloaded() || (self.recent_holds > 0.0 && self.rate >= 1.0)
     }
 
     /// Returns a lower bound of the number of its holds so far.
@@ -87,6 +97,9 @@ impl LockTracker {
         let resource = &lock.resource;
         let time = window.time;
         self.permits = lock.permits;
+        if lock.is_overloaded || lock.has_more_waiters {
+            self.overloaded_until = Some(time.received + OVERLOAD_TTL);
+        }
 
         let mut old = std::mem::take(&mut self.holds);
         let mut changed = 0;

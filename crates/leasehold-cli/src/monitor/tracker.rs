@@ -103,6 +103,7 @@ impl Tracker {
 
             drop_expired(&mut state.changes, time.received, self.period);
             state.recent_holds = 0.0;
+            state.overloaded_until.take_if(|end| *end <= time.received);
         }
 
         self.add_counts(time, changes, &ended);
@@ -182,6 +183,16 @@ impl Tracker {
             .filter(|(_, lock)| !lock.holds.is_empty())
             .count();
         (held, self.locks().map(|(_, lock)| lock.waits.len()).sum())
+    }
+
+    /// Returns true if the total number of waiters is only a lower bound.
+    pub fn has_overload(&self) -> bool {
+        self.locks.values().any(LockTracker::is_overloaded)
+    }
+
+    /// Returns true if the number of this lock's waiters is only a lower bound.
+    pub fn is_overloaded(&self, resource: &ResourceName) -> bool {
+        self.lock(resource).is_some_and(LockTracker::is_overloaded)
     }
 
     /// Returns how many locks are in cooldown, and have no holder.

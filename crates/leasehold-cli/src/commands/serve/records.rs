@@ -399,7 +399,10 @@ impl Records {
             let may_stand_by = !lock.waits.is_empty()
                 && is_mutex
                 && self.count_blocked(name, lock.waits.iter().map(|wait| &wait.info)) == 0;
-            if lock.waits.len() >= MIN_LONG_QUEUE && !may_stand_by {
+            if lock.is_overloaded() && !may_stand_by {
+                let text = "overloaded: more waiters may be polling outside the queue".into();
+                add(IncidentKind::ManyWait, now, text);
+            } else if lock.waits.len() >= MIN_LONG_QUEUE && !may_stand_by {
                 add(
                     IncidentKind::ManyWait,
                     lock.waits[0].began,

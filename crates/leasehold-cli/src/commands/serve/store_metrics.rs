@@ -73,12 +73,13 @@ pub fn to_text(scrape: Scrape, records: &Records, max: usize, now: Duration) -> 
         record_deadlocks(records, max);
 
         // If there are too many locks, those with waiters matter more.
-        locks.sort_by_key(|lock| Reverse(lock.waiters.len()));
+        locks
+            .sort_by_cached_key(|lock| Reverse((is_overloaded(lock, records), lock.waiters.len())));
         locks.truncate(max);
 
         // A busy lock may be free at this moment, and so missing from the listing. Add it, so that
         // its series do not come and go.
-        let is_busy = |entry: &(_, &LockTracker)| entry.1.rate >= 1.0;
+        let is_busy = |entry: &(_, &LockTracker)| entry.1.rate >= 1.0 || entry.1.is_overloaded();
         for (resource, _) in records.tracker.locks().filter(is_busy) {
             if locks.len() < max && locks.iter().all(|lock| lock.resource != *resource) {
                 locks.push(Inspection::free(resource.clone()));
@@ -91,6 +92,10 @@ pub fn to_text(scrape: Scrape, records: &Records, max: usize, now: Duration) -> 
             record_lock_history(lock, &labels, records);
         }
     })
+}
+
+fn is_overloaded(lock: &Inspection, records: &Records) -> bool {
+    lock.is_overloaded || records.tracker.is_overloaded(&lock.resource)
 }
 
 fn last_listing(records: &Records) -> Vec<Inspection> {
@@ -165,6 +170,11 @@ fn record_lock_history(lock: &Inspection, labels: &[Label], records: &Records) {
         blocked as f64,
     );
 
+    if is_overloaded(lock, records) {
+        let help = "1 if more waiters may be polling outside the queue";
+        set_gauge("leasehold_resource_overloaded", help, labels, 1.0);
+    }
+
     let Some(tracker) = records.tracker.lock(&lock.resource) else {
         return;
     };
@@ -217,7 +227,7 @@ fn record_lock(
     );
     set(
         "leasehold_resource_waiters",
-        "Queue length, often capped at 1000",
+        "Queue length; an overloaded lock has more waiters",
         waiters.len(),
     );
 

@@ -46,6 +46,8 @@ pub struct Overview<'r> {
     /// How many of the `held` locks are only in cooldown.
     in_cooldown: usize,
     waiting: usize,
+    /// True if `waiting` is only a lower bound.
+    overloaded: bool,
     #[serde(serialize_with = "lower_bound")]
     hand_offs: f64,
     /// The lock with the most holds per second.
@@ -74,6 +76,8 @@ pub struct LockRow<'r> {
     /// The first waiters, in queue order.
     waiters: Vec<ClaimBar>,
     waiting: usize,
+    /// True if `waiting` is only a lower bound.
+    overloaded: bool,
     #[serde(serialize_with = "lower_bound")]
     hand_offs: f64,
     lost: u32,
@@ -157,6 +161,7 @@ impl<'r> Overview<'r> {
             held,
             in_cooldown: records.tracker.locks_in_cooldown(),
             waiting,
+            overloaded: records.tracker.has_overload(),
             hand_offs: records.tracker.rate,
             hottest: records.tracker.hottest().map(ResourceName::as_str),
             lost: records.tracker.losses,
@@ -216,6 +221,7 @@ impl<'r> LockRow<'r> {
             in_cooldown: lock.cooldowns(),
             waiters: bars(ClaimRole::Waits, &lock.waits),
             waiting: lock.waits.len(),
+            overloaded: lock.is_overloaded(),
             hand_offs: lock.rate,
             lost: lock.losses,
             permits: lock.permits,

@@ -145,7 +145,7 @@ impl Cells {
         let is_revoked = holder.is_some_and(|holder| holder.state == ClaimState::Revoked);
         let style = if is_revoked || row.losses > 0 {
             TextKind::Alert
-        } else if waiters.is_empty() {
+        } else if waiters.is_empty() && !row.lock.has_more_waiters {
             TextKind::Plain
         } else {
             TextKind::Warning

@@ -130,6 +130,7 @@ impl Model {
             *shown = current
                 .cloned()
                 .unwrap_or_else(|| Inspection::free(shown.resource.clone()));
+            shown.has_more_waiters = self.tracker.is_overloaded(&shown.resource);
         }
 
         // A busy lock may be free at the moment of a poll, and its row would come and go. The
@@ -139,7 +140,8 @@ impl Model {
             .locks
             .extend(busy.map(|(resource, _)| Inspection::free(resource.clone())));
 
-        let row = |lock: Inspection| {
+        let row = |mut lock: Inspection| {
+            lock.has_more_waiters = self.tracker.is_overloaded(&lock.resource);
             let stats = self
                 .tracker
                 .lock(&lock.resource)

@@ -167,7 +167,12 @@ fn summary_line(model: &Model) -> String {
     let held = view::held_text(taken - in_cooldown, in_cooldown, " · ");
     let rate = format_rate(model.tracker.rate);
     let losses = model.tracker.losses;
-    let mut text = format!("{held} · {waiting} waiting · {rate} hand-offs/s");
+    let sign = if model.tracker.has_overload() {
+        "≥"
+    } else {
+        ""
+    };
+    let mut text = format!("{held} · {sign}{waiting} waiting · {rate} hand-offs/s");
     if let Some(hottest) = model.tracker.hottest() {
         text += &format!(", most on {}", printable(hottest.as_str()));
     }
@@ -479,6 +484,20 @@ mod tests {
             .chunks(width)
             .map(|cells| cells.iter().map(|cell| cell.symbol()).collect::<String>());
         lines.map(|line| line.trim_end().to_string()).collect()
+    }
+
+    #[test]
+    fn waiters_are_a_lower_bound_until_the_overload_ends() {
+        let mut overloaded = lock("a", 7);
+        overloaded.is_overloaded = true;
+        let mut model = model(vec![overloaded]);
+
+        for (at_ms, marks) in [(1000, 2), (60_000, 0)] {
+            model.update(snapshot(at_ms, vec![lock("a", 7)]));
+
+            let screen = to_lines(&render(&mut model, (150, 12), &context())).join("\n");
+            assert_eq!(screen.matches("≥7").count(), marks, "{screen}");
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@ mod figures;
 mod incident;
 mod load;
 mod losses;
+mod overload;
 mod proxy;
 mod slow_store;
 

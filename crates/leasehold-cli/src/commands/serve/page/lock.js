@@ -1,13 +1,13 @@
 // The view of one lock: its figures, its events, its holders and its waiters.
 
 import { deadlockCard, eventItem } from "./events.js";
-import { badge, cell, count, find, lockKind, make, permits, printable, process, rate, span, stateBadge, ticking, tile, update } from "./show.js";
+import { badge, cell, count, find, lockKind, make, permits, printable, process, rate, span, stateBadge, ticking, tile, update, waiterCount } from "./show.js";
 
 /** @typedef {import("./show.js").Bar} Bar */
 /** @typedef {{count: number, median: number, p99: number}} Usual */
 /**
  * @typedef {{name: string, holders: Bar[], held: number, in_cooldown: number, waiters: Bar[], past: Bar[], holds: Usual | null, waits: Usual | null,
- *   reported: {holds: number, held_us: number, waited_us: number}, complete_since: [number, number],
+ *   reported: {holds: number, held_us: number, waited_us: number}, complete_since: [number, number], waiting: number, overloaded: boolean,
  *   hand_offs: import("./show.js").Rate, lost: number, permits: number | null, permits_held: number,
  *   troubles: import("./events.js").Trouble[], deadlocks: import("./events.js").Cycle[], release: string}} LockPage
  */
@@ -37,7 +37,7 @@ export function showLock(view) {
   const losses = view.past.filter((bar) => bar.end === "lost" || bar.end === "revoked").length;
   update(find("figures", HTMLElement), [
     tile("Holders", count(view.held - view.in_cooldown), view.in_cooldown ? `right now, and ${count(view.in_cooldown)} in cooldown` : "right now"),
-    tile("Waiters", count(view.waiters.length), "right now"),
+    tile("Waiters", waiterCount(view), view.overloaded ? "in the queue; more may be outside" : "right now"),
     tile("Hand-offs", rate(view.hand_offs), "per second"),
     tile("Lost or revoked", count(losses), "in this history", losses > 0),
     timeTile("hold", view.holds, view.reported),

@@ -1,16 +1,16 @@
 // The overview: tiles, deadlocks, events and the table of all locks.
 
 import { deadlockCard, eventItems, problemBadge } from "./events.js";
-import { cell, count, find, lockKind, lockLink, make, printable, process, processText, rate, stateBadge, ticking, tile, update } from "./show.js";
+import { cell, count, find, lockKind, lockLink, make, printable, process, processText, rate, stateBadge, ticking, tile, update, waiterCount } from "./show.js";
 
 /** @typedef {import("./show.js").Bar} Bar */
 /** @typedef {import("./show.js").Rate} Rate */
 /**
- * @typedef {{name: string, holders: Bar[], held: number, in_cooldown: number, waiters: Bar[], waiting: number, hand_offs: Rate,
+ * @typedef {{name: string, holders: Bar[], held: number, in_cooldown: number, waiters: Bar[], waiting: number, overloaded: boolean, hand_offs: Rate,
  *   permits: number | null, permits_held: number, trouble: import("./events.js").Kind | null}} Row
  */
 /**
- * @typedef {{locks: number, held: number, in_cooldown: number, waiting: number, hand_offs: Rate, hottest: string | null, lost_last_hour: number, matching: number,
+ * @typedef {{locks: number, held: number, in_cooldown: number, waiting: number, overloaded: boolean, hand_offs: Rate, hottest: string | null, lost_last_hour: number, matching: number,
  *   events: import("./events.js").Group[], deadlocks: import("./events.js").Cycle[], rows: Row[]}} Overview
  */
 
@@ -47,7 +47,7 @@ export function showTiles(view, { down_since: downSince, round_trip: trip }) {
   const latency = trip === null ? "–" : `${trip < 10 ? trip.toFixed(1) : count(Math.round(trip))} ms`;
   update(find("tiles", HTMLElement), [
     tile("Held", known(count(view.held - view.in_cooldown)), view.in_cooldown ? `locks right now, and ${count(view.in_cooldown)} in cooldown` : "locks right now"),
-    tile("Waiting", known(count(view.waiting)), "clients in queues"),
+    tile("Waiting", known(waiterCount(view)), view.overloaded ? "in queues; more may be outside" : "clients in queues"),
     tile("Hand-offs", known(rate(view.hand_offs)), view.hottest === null ? "per second" : `per second, most on ${printable(view.hottest)}`),
     tile("Lost or revoked", count(view.lost_last_hour), "in the last hour", view.lost_last_hour > 0),
     tile("Deadlocks", known(count(view.deadlocks.length)), "detected right now", view.deadlocks.length > 0),
@@ -91,7 +91,7 @@ function lockRow(view) {
   if (holders > 1) holder.append(make("span", ` +${count(holders - 1)}`, "soft"));
   const state = cell("", stateBadge(first), "badges");
   if (view.trouble) state.append(" ", problemBadge(view.trouble));
-  const waiters = cell("Waiters", view.waiting ? count(view.waiting) : "", "number");
+  const waiters = cell("Waiters", view.waiting || view.overloaded ? waiterCount(view) : "", "number");
   waiters.title = view.waiters.map(processText).join("\n");
   const kind = cell("", "", "badges");
   kind.append(...lockKind(view));

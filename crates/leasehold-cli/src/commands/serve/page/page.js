@@ -8,7 +8,7 @@ import { drawChart } from "./chart.js";
 import { showLock } from "./lock.js";
 import { showOverview, showTiles } from "./overview.js";
 import { confirmRelease } from "./release.js";
-import { badge, clock, count, find, make, printable, span, tick, update } from "./show.js";
+import { badge, clock, count, find, make, printable, span, tick, update, waiterCount } from "./show.js";
 import { Refused, Stream, hasToken, keepToken, request } from "./stream.js";
 import { drawTimeline } from "./timeline.js";
 
@@ -168,9 +168,9 @@ function showTitle(fault) {
   let figures = "";
   if (view && "release" in view) {
     const state = view.held > view.in_cooldown ? "held" : view.in_cooldown ? "in cooldown" : "free";
-    figures = `${printable(view.name)}: ${state}, ${count(view.waiters.length)} waiting`;
+    figures = `${printable(view.name)}: ${state}, ${waiterCount(view)} waiting`;
   } else if (view && !fault && store?.seen) {
-    figures = `${count(view.held - view.in_cooldown)} held, ${count(view.waiting)} waiting`;
+    figures = `${count(view.held - view.in_cooldown)} held, ${waiterCount(view)} waiting`;
   }
   document.title = (problems.length ? "⚠ " : "") + [...problems, figures, "Leasehold"].filter(Boolean).join(" · ");
   const color = problems.length ? "%23e0364b" : "%233f7cf5";

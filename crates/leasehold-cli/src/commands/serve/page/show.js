@@ -138,6 +138,14 @@ export function count(number) {
 }
 
 /**
+ * Formats a number of waiters, as a lower bound if others may be outside the queue.
+ * @param {{waiting: number, overloaded: boolean}} view
+ */
+export function waiterCount({ waiting, overloaded }) {
+  return (overloaded ? "≥ " : "") + count(waiting);
+}
+
+/**
  * Returns the name of a claim's process, and where it runs.
  * @param {Bar} bar
  * @returns {[string, string]}
