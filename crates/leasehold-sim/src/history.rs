@@ -160,11 +160,17 @@ impl History {
         let is_sharer = |other: &Attempt| {
             other.job.uses(lock) && scenario.share_a_claim(&other.job, &current.job)
         };
+        let sharers: Vec<&Attempt> = self
+            .attempts
+            .iter()
+            .filter(|other| other.started.is_some() && is_sharer(other))
+            .collect();
+
         // Step back through the tasks that were still active when the later one started.
         let earlier_start = |since: &Duration| {
-            let tasks = self.attempts.iter().filter(|other| is_sharer(other));
-            let active = tasks.filter(|other| other.finished.is_none_or(|at| *since <= at));
-            active
+            sharers
+                .iter()
+                .filter(|other| other.finished.is_none_or(|at| *since <= at))
                 .filter_map(|other| other.started)
                 .filter(|start| start < since)
                 .min()
