@@ -247,19 +247,27 @@ fn agent_warns_once_about_cooldown_with_fallback() {
 
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
-fn agent_without_clients_exits_during_a_long_outage() {
+fn only_agent_with_many_locks_gives_up_in_a_long_outage() {
     let TestEnv { server, dir } = TestEnv::new();
-    let mut agent = Agent::start(&dir, &server.url());
-    for option in ["min_hold_ms", "lock_delay_ms"] {
-        agent.acquire(json!({"name": option, "ttl_ms": 3_600_000, option: 60_000}));
-    }
+    let agents = [1, 10_000].map(|pairs| {
+        let mut agent = Agent::start(&dir, &server.url());
+        for number in 0..pairs {
+            for option in ["min_hold_ms", "lock_delay_ms"] {
+                let name = format!("{pairs}:{number}:{option}");
+                agent.acquire(json!({"name": name, "ttl_ms": 3_600_000, option: 600_000}));
+            }
+        }
+        agent
+    });
 
     drop(server);
-    let mut process = agent.disconnect();
-    process.signal("TERM");
+    let [mut few, mut many] = agents.map(Agent::disconnect);
+    few.signal("TERM");
+    many.signal("TERM");
 
     sleep(Duration::from_secs(30));
-    assert!(!process.has_exited());
-    sleep(Duration::from_secs(30));
-    wait_for("the agent's exit", || process.has_exited().then_some(()));
+    assert!(!many.has_exited());
+    sleep(Duration::from_secs(50));
+    wait_for("the agent's exit", || many.has_exited().then_some(()));
+    assert!(!few.has_exited());
 }

@@ -10,6 +10,7 @@
 
 use super::detached::DetachedLocks;
 use super::extended::ExtendedLocks;
+use super::presence::Presence;
 use super::requests::AcquireRequest;
 use super::ticket::Ticket;
 use super::worker::{HoldEnd, TicketWorker};
@@ -23,6 +24,7 @@ use leasehold::{
     Client, DetachedHold, Error, Guard, GuardSet, HoldPolicy, Instant, LossReason, Notice, Released,
 };
 use std::fmt;
+use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
@@ -468,7 +470,7 @@ impl AgentHold {
 }
 
 /// Abandons the holds that a client did not release, and notifies monitors.
-pub async fn abandon_all(holds: Vec<AgentHold>, client: Client) {
+pub async fn abandon_all(holds: Vec<AgentHold>, client: Client, presence: Rc<Presence>) {
     // All holds end below, but not all get a notice. Monitors already know of one that reached its
     // `max_hold_ms`. With `keep_on_failure`, the reservation stays for a retry.
     let unexpired = holds
@@ -480,6 +482,10 @@ pub async fn abandon_all(holds: Vec<AgentHold>, client: Client) {
     let abandoned = held.map(|guard| Notice::Abandoned(guard.claim())).collect();
 
     // Concurrently, so that a lock that the store cannot release now does not delay the others.
-    join_all(holds.into_iter().map(|hold| hold.abandon(&client))).await;
+    let abandon = async |hold: AgentHold| {
+        let _pending = presence.count_release();
+        hold.abandon(&client).await;
+    };
+    join_all(holds.into_iter().map(abandon)).await;
     notices::post(&client, abandoned).await;
 }

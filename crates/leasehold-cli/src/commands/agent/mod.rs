@@ -115,7 +115,7 @@ async fn serve(args: Agent) -> Result<Code, Fault> {
     };
 
     // This future counts from its first poll, so it does not concern an idle shared agent.
-    let mut cleanup_timeout = pin!(server.cleanup_timeout());
+    let mut cleanup_timeout = pin!(server.presence.cleanup_timeout());
 
     match listener {
         Some(listener) if args.socket.is_some() && !args.detach => {

@@ -1,18 +1,28 @@
 //! Limits how long an agent outlives its clients.
 //!
 //! The agent releases the locks of a client that has gone, and retries during an outage for as long
-//! as they last, which can be a day. A session thus outlives its client.
+//! as they last, which can be a day. That is cheap for a few locks, and frees them when the store
+//! returns. So the agent gives up sooner the more releases it has to repeat.
 
+use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long an agent without clients keeps releasing. Locks with the default TTL expire before that.
-pub const CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the agent retries without progress at least. The default TTL is over by then.
+const MIN_CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Counts the clients that may still work under their locks.
+/// Limits the sum of the times for which all pending releases are retried: a day for ten of them.
+const TOTAL_RETRY_LIMIT: Duration = Duration::from_secs(10 * 24 * 3600);
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Counts the clients that may still work under their locks, and the unfinished releases.
 #[derive(Default)]
-pub struct Presence(watch::Sender<usize>);
+pub struct Presence {
+    clients: watch::Sender<usize>,
+    releases: Rc<()>,
+}
 
 /// Counts one client until it is dropped.
 pub struct PresentClient(watch::Sender<usize>);
@@ -20,20 +30,43 @@ pub struct PresentClient(watch::Sender<usize>);
 impl Presence {
     /// Counts a new client.
     pub fn enter(&self) -> PresentClient {
-        self.0.send_modify(|count| *count += 1);
-        PresentClient(self.0.clone())
+        self.clients.send_modify(|count| *count += 1);
+        PresentClient(self.clients.clone())
     }
 
-    /// Waits until no client has been present for `limit`.
-    pub async fn absent_for(&self, limit: Duration) {
-        let mut count = self.0.subscribe();
+    /// Counts a release until the result is dropped.
+    pub fn count_release(&self) -> Rc<()> {
+        Rc::clone(&self.releases)
+    }
+
+    /// Waits until no client is left, and no release has finished for too long.
+    pub async fn cleanup_timeout(&self) {
+        let mut clients = self.clients.subscribe();
+        let mut stalled_for = Duration::ZERO;
+
         loop {
-            let _ = count.wait_for(|count| *count == 0).await;
-            if timeout(limit, count.changed()).await.is_err() {
+            let _ = clients.wait_for(|count| *count == 0).await;
+            let pending = self.pending_releases();
+            let had_client = timeout(PROGRESS_INTERVAL, clients.changed()).await.is_ok();
+            if had_client || self.pending_releases() != pending {
+                stalled_for = Duration::ZERO;
+                continue;
+            }
+
+            stalled_for += PROGRESS_INTERVAL;
+            if should_give_up(stalled_for, pending) {
                 return;
             }
         }
     }
+
+    fn pending_releases(&self) -> usize {
+        Rc::strong_count(&self.releases) - 1
+    }
+}
+
+fn should_give_up(stalled_for: Duration, releases: usize) -> bool {
+    stalled_for >= MIN_CLEANUP_TIMEOUT && stalled_for.mul_f64(releases as f64) >= TOTAL_RETRY_LIMIT
 }
 
 impl Drop for PresentClient {
@@ -45,21 +78,18 @@ impl Drop for PresentClient {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures_util::FutureExt;
-    use std::pin::pin;
 
-    #[tokio::test]
-    async fn absence_counts_from_the_last_client() {
-        let limit = Duration::from_millis(50);
-        let presence = Presence::default();
-        let mut absence = pin!(presence.absent_for(limit));
-        assert!(absence.as_mut().now_or_never().is_none());
-
-        let [first, second] = [presence.enter(), presence.enter()];
-        drop(first);
-        assert!(timeout(limit * 3, &mut absence).await.is_err());
-
-        drop(second);
-        assert!(timeout(CLEANUP_TIMEOUT, absence).await.is_ok());
+    #[test]
+    fn few_releases_are_retried_for_as_long_as_any_lease() {
+        for (releases, seconds, expected) in [
+            (9, 86_400, false),
+            (1000, 600, false),
+            (1000, 900, true),
+            (20_000, 55, false),
+            (20_000, 60, true),
+        ] {
+            let gives_up = should_give_up(Duration::from_secs(seconds), releases);
+            assert_eq!(gives_up, expected, "{releases} after {seconds} s");
+        }
     }
 }

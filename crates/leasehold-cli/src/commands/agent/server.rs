@@ -2,7 +2,7 @@
 
 use super::clients::ClientPool;
 use super::lines::Outbox;
-use super::presence::{CLEANUP_TIMEOUT, Presence};
+use super::presence::Presence;
 use super::session::{Session, SessionContext};
 use crate::args::options::StoreOptions;
 use crate::os::listener::{AcceptedConnection, AgentListener};
@@ -24,7 +24,8 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 pub struct AgentServer {
     /// The pool of library clients.
     pub clients: Rc<ClientPool>,
-    presence: Presence,
+    /// What the agent still has to stay for.
+    pub presence: Rc<Presence>,
     sessions: Cell<usize>,
     session_ended: Notify,
     /// True once the agent is shutting down: connections without a lock are then closed.
@@ -36,7 +37,7 @@ impl AgentServer {
     pub fn new(store: StoreOptions) -> AgentServer {
         AgentServer {
             clients: Rc::new(ClientPool::new(store)),
-            presence: Presence::default(),
+            presence: Rc::default(),
             sessions: Cell::new(0),
             session_ended: Notify::new(),
             closing: watch::Sender::new(false),
@@ -99,13 +100,8 @@ impl AgentServer {
         SessionContext {
             clients: &self.clients,
             closing: self.closing.subscribe(),
-            present: self.presence.enter(),
+            presence: &self.presence,
         }
-    }
-
-    /// Waits until all clients have been gone for too long to keep releasing their locks.
-    pub async fn cleanup_timeout(&self) {
-        self.presence.absent_for(CLEANUP_TIMEOUT).await;
     }
 
     /// Waits until no connection is left.

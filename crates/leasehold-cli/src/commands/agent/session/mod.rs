@@ -22,7 +22,7 @@ use super::clients::ClientPool;
 use super::hold::{AgentHold, HoldLoss, ReleaseResult, abandon_all};
 use super::lines::{Outbox, RequestReader};
 use super::link::{ConnectedClient, StoreLink};
-use super::presence::PresentClient;
+use super::presence::{Presence, PresentClient};
 use super::requests::{
     AcquireRequest, AgentRequest, CheckRequest, CredentialsRequest, HoldRef, LockRef,
     ReleaseRequest, ResizeRequest,
@@ -79,6 +79,7 @@ pub struct Session {
     refresh_task: Cell<Option<AbortHandle>>,
     /// Set if the client runs under `leasehold entrypoint`.
     subprocesses: Option<Subprocesses>,
+    presence: Rc<Presence>,
 }
 
 /// What a session needs from its agent.
@@ -87,8 +88,8 @@ pub struct SessionContext<'a> {
     pub clients: &'a Rc<ClientPool>,
     /// True once the agent is shutting down.
     pub closing: watch::Receiver<bool>,
-    /// Dropped once the client and its subprocesses are gone.
-    pub present: PresentClient,
+    /// Counts the agent's clients and releases.
+    pub presence: &'a Rc<Presence>,
 }
 
 impl Session {
@@ -97,7 +98,7 @@ impl Session {
         SessionContext {
             clients,
             closing,
-            present,
+            presence,
         }: SessionContext<'_>,
         client: ClientConnection<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
     ) {
@@ -107,6 +108,7 @@ impl Session {
             process: peer,
             ..
         } = client;
+        let present = presence.enter();
         let (outbox, write) = Outbox::new(output);
         let subprocesses = peer.pid.and_then(Subprocesses::of);
 
@@ -116,7 +118,14 @@ impl Session {
                 hello::handshake(clients, &mut input, &outbox, peer.pid).await
             {
                 let (sender, losses) = unbounded_channel();
-                let session = Rc::new(Session::new(version, link, outbox, sender, subprocesses));
+                let session = Rc::new(Session::new(
+                    version,
+                    link,
+                    outbox,
+                    sender,
+                    subprocesses,
+                    Rc::clone(presence),
+                ));
                 let supervisor = Rc::clone(&session).supervise(closing, peer, losses);
                 let mut supervisor = spawn_local(supervisor);
 
@@ -142,6 +151,7 @@ impl Session {
         outbox: Outbox,
         losses: UnboundedSender<(u64, LossReason)>,
         subprocesses: Option<Subprocesses>,
+        presence: Rc<Presence>,
     ) -> Session {
         Session {
             version,
@@ -155,6 +165,7 @@ impl Session {
             notice_task: Cell::new(None),
             refresh_task: Cell::new(None),
             subprocesses,
+            presence,
         }
     }
 
@@ -507,6 +518,7 @@ impl Session {
         };
 
         spawn_local(async move {
+            let _pending = session.presence.count_release();
             let sole_claim = if let [guard] = hold.guards() {
                 Some(guard.claim())
             } else {
@@ -613,7 +625,7 @@ impl Session {
         drop(present);
 
         if !holds.is_empty() {
-            abandon_all(holds, self.client()).await;
+            abandon_all(holds, self.client(), Rc::clone(&self.presence)).await;
         }
 
         // A client often exits right after a loss, and disconnecting would cancel its notice.

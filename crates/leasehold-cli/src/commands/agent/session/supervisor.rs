@@ -107,7 +107,11 @@ impl Session {
         for (id, reason) in overdue {
             if let Some(SessionClaim::Holding(mut hold)) = claims.remove(id) {
                 self.report_loss(id, &mut hold, reason);
-                spawn_local(abandon_all(vec![*hold], self.client()));
+                spawn_local(abandon_all(
+                    vec![*hold],
+                    self.client(),
+                    Rc::clone(&self.presence),
+                ));
             }
         }
     }
