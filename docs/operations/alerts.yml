@@ -112,16 +112,16 @@ groups:
           summary: "{{ $value }} clients wait for the lock {{ $labels.resource }}"
           description: "See docs/operations/on-call.md, 'Find the lock holder'."
       - alert: LeaseholdLockOverloaded
-        # Its queue can be short or empty. The ranges bridge the moments in which all waiters are queued.
+        # Its queue can be short or empty. Most scrapes must show the overload, so that bursts do not count.
         expr: |
-          max_over_time(leasehold_resource_overloaded[2m]) == 1
-            and on (instance, resource) (max_over_time(leasehold_resource_blocked_waiters[2m]) > 0 or increase(leasehold_resource_hand_offs_total[5m]) > 10)
-        for: 5m
+          count_over_time(leasehold_resource_overloaded[5m]) / ignoring (resource) group_left count_over_time(leasehold_store_up[5m]) > 0.75
+            and on (instance, resource) (max_over_time(leasehold_resource_blocked_waiters[5m]) > 0 or increase(leasehold_resource_hand_offs_total[1h]) > 10)
+        for: 2m
         labels:
           severity: warning
         annotations:
           summary: "More clients wait for the lock {{ $labels.resource }} than it can serve"
-          description: "Its queue is full, or its waiters keep timing out. See docs/reference/guarantees.md, 'Overloaded locks'."
+          description: "Some wait outside its queue, where `leasehold inspect` does not show them. If its holder is not stuck, shorten the holds, add permits or split the lock."
       - alert: LeaseholdHeldLong
         expr: |
           leasehold_resource_hold_seconds > 3600

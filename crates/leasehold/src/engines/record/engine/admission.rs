@@ -122,8 +122,10 @@ impl<S: RecordStore> Locks<S> {
     pub(super) fn may_stay(&self, record: &Record, now: Instant, request: &Request) -> bool {
         let limit = self.queue_limit(record, request);
 
-        // A client whose waiters are all outside the queue cannot report them.
-        if record.places.len() >= limit.min(S::QUEUE_LIMIT.max_len) {
+        // A client whose waiters are all outside the queue cannot report them. But some of those
+        // join as latecomers, which takes the queue beyond its limit.
+        let queue_len = record.places.len();
+        if queue_len > limit || queue_len >= S::QUEUE_LIMIT.max_len {
             let marks = &self.claims.events.monitoring().overload_marks;
             marks.mark(&request.resource, self.runtime.now());
         }
