@@ -34,7 +34,7 @@ pub fn list(args: List) -> Result<Code, Fault> {
         print("no lock is held or waited for\n")?;
         if !args.store.quiet && total > 0 {
             print_message(format_args!(
-                "the pattern matches no whole name (locks in use: {total}); to match a prefix, end it with *, as in 'deploy*'"
+                "the pattern hides all locks in use ({total}); it must match a whole name, as 'deploy*' matches deploy:prod"
             ));
         }
         if !args.store.quiet && store.is_redis() && !store.url().contains("prefix=") {

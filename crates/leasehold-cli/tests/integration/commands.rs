@@ -412,7 +412,7 @@ fn url_file_may_be_a_pipe() {
 #[test]
 fn list_explains_a_pattern_that_hides_all_locks() {
     let dir = TestDir::new();
-    let has_hint = |args: &[&str]| err(&dir.output(args)).contains("to match a prefix");
+    let has_hint = |args: &[&str]| err(&dir.output(args)).contains("must match a whole name");
     assert!(!has_hint(&["list", "deploy"]));
 
     dir.output(&["acquire", "deploy:prod", "--ttl", "1m"]);
