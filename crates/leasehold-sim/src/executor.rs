@@ -375,8 +375,9 @@ impl Simulator for VirtualRuntime {
     }
 
     fn is_old_version(&self) -> bool {
-        let (client, network) = client_and_network();
-        (network.is_old_version)(client)
+        // A guard that is dropped after the run can start a claim outside of any process.
+        let pair = EXECUTOR.with_borrow(|executor| executor.running_process.zip(executor.network));
+        pair.is_some_and(|(client, network)| (network.is_old_version)(client))
     }
 
     fn on_request(&self, lock: &str, claim: ClaimId, verb: Verb) {
