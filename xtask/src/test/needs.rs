@@ -43,11 +43,11 @@ const CLOUD_STORES: [Tool; 2] = [Minio, Kubernetes];
 /// Returns the needs of a module of the integration tests, or of another group of Rust tests.
 pub fn of_rust_group(name: &str) -> Needs {
     let parts: &[&[Tool]] = match name {
-        "agent_detach" | "bench" | "cluster" | "commands_on_redis" | "cooldown_outage"
-        | "durable" | "examples" | "faults" | "killed_clients" | "local_queue" | "lock_kinds"
-        | "metrics" | "performance" | "queue" | "quorum" | "record" | "redis/list"
-        | "redis_model" | "redlock" | "redlock_quarantine" | "redlock_speed" | "scripts"
-        | "sentinel" | "serve" | "edits" | "url_file" => &[&[Redis]],
+        "agent_detach" | "agent_outage" | "bench" | "cluster" | "commands_on_redis"
+        | "cooldown_outage" | "durable" | "examples" | "faults" | "killed_clients"
+        | "local_queue" | "lock_kinds" | "metrics" | "performance" | "queue" | "quorum"
+        | "record" | "redis/list" | "redis_model" | "redlock" | "redlock_quarantine"
+        | "redlock_speed" | "scripts" | "sentinel" | "serve" | "edits" | "url_file" => &[&[Redis]],
         "registry" | "script_replies" | "agent_tickets" | "compatibility" | "metrics_file"
         | "run" => &[&[Redis]],
         "common_mistakes" | "host_limits" => &[&[Redis, UserNamespaces]],

@@ -244,30 +244,3 @@ fn agent_warns_once_about_cooldown_with_fallback() {
 
     assert_eq!(warns, [false, true, false]);
 }
-
-#[test]
-#[ignore = "run by `cargo xtask test --long`"]
-fn only_agent_with_many_locks_gives_up_in_a_long_outage() {
-    let TestEnv { server, dir } = TestEnv::new();
-    let agents = [1, 10_000].map(|pairs| {
-        let mut agent = Agent::start(&dir, &server.url());
-        for number in 0..pairs {
-            for option in ["min_hold_ms", "lock_delay_ms"] {
-                let name = format!("{pairs}:{number}:{option}");
-                agent.acquire(json!({"name": name, "ttl_ms": 3_600_000, option: 600_000}));
-            }
-        }
-        agent
-    });
-
-    drop(server);
-    let [mut few, mut many] = agents.map(Agent::disconnect);
-    few.signal("TERM");
-    many.signal("TERM");
-
-    sleep(Duration::from_secs(30));
-    assert!(!many.has_exited());
-    sleep(Duration::from_secs(50));
-    wait_for("the agent's exit", || many.has_exited().then_some(()));
-    assert!(!few.has_exited());
-}

@@ -7,6 +7,8 @@
 
 mod agent_detach;
 #[cfg(feature = "_servers")]
+mod agent_outage;
+#[cfg(feature = "_servers")]
 mod agent_tickets;
 mod bench;
 #[cfg(feature = "objects")]

@@ -10,23 +10,19 @@
 
 use super::detached::DetachedLocks;
 use super::extended::ExtendedLocks;
-use super::presence::Presence;
 use super::requests::AcquireRequest;
 use super::ticket::Ticket;
 use super::worker::{HoldEnd, TicketWorker};
 use crate::os::now;
 use crate::output::released::cooldown_warning;
 use crate::output::stderr::print_message;
-use crate::store::notices;
 use futures_util::FutureExt;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{LocalBoxFuture, join_all, try_join_all};
 use leasehold::{
     Client, DetachedHold, Error, Guard, GuardSet, HoldPolicy, Instant, LossReason, Notice, Released,
 };
 use std::fmt;
-use std::rc::Rc;
 use std::time::Duration;
-use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 const DETACH_TIMEOUT: Duration = Duration::from_secs(8);
@@ -55,6 +51,8 @@ pub struct ReleaseResult {
     pub was_held: bool,
     /// Set if the cooldown may be missing, or if the lock may still be held.
     pub warning: Option<String>,
+    /// Completes the release of extended locks. The caller runs it after it has responded.
+    pub retry: Option<LocalBoxFuture<'static, ()>>,
 }
 
 /// The reason why a client lost a lock.
@@ -287,11 +285,12 @@ impl AgentHold {
                 .map(|all| all.iter().all(is_ok))
         };
 
-        if let Some(extended) = extended
-            && was_held != Some(true)
-        {
-            spawn_local(extended.release(min_hold_end.since(now())));
-        }
+        let retry = match extended {
+            Some(extended) if was_held != Some(true) => {
+                Some(extended.release(min_hold_end.since(now())).boxed_local())
+            }
+            _ => None,
+        };
 
         let warning = match was_held {
             Some(false) | None if starts_cooldown => {
@@ -308,6 +307,7 @@ impl AgentHold {
         ReleaseResult {
             was_held: was_held.unwrap_or(true),
             warning,
+            retry,
         }
     }
 
@@ -427,8 +427,23 @@ impl AgentHold {
             .unwrap_or_default()
     }
 
+    /// Returns what monitors must be told if this hold is abandoned now.
+    pub fn abandon_notices(&self) -> Vec<Notice> {
+        // Monitors already know of a hold that has reached its `max_hold_ms`. With
+        // `keep_on_failure`, the reservation stays for a retry.
+        if now() >= self.max_hold_end || self.request.keep_on_failure {
+            return Vec::new();
+        }
+
+        self.guards()
+            .iter()
+            .filter(|guard| !guard.remaining().is_zero())
+            .map(|guard| Notice::Abandoned(guard.claim()))
+            .collect()
+    }
+
     /// Releases the locks with `lock_delay`, because the client may have left work behind.
-    async fn abandon(mut self, client: &Client) {
+    pub async fn abandon(mut self, client: &Client) {
         // If this agent dies, the client may send another one a `free` request, which releases
         // these claim ids. So no later hold may get them by a hand-off.
         self.guards().iter().for_each(Guard::forbid_hand_off);
@@ -467,25 +482,4 @@ impl AgentHold {
 
         join_all(self.guards().iter().map(release)).await;
     }
-}
-
-/// Abandons the holds that a client did not release, and notifies monitors.
-pub async fn abandon_all(holds: Vec<AgentHold>, client: Client, presence: Rc<Presence>) {
-    // All holds end below, but not all get a notice. Monitors already know of one that reached its
-    // `max_hold_ms`. With `keep_on_failure`, the reservation stays for a retry.
-    let unexpired = holds
-        .iter()
-        .filter(|hold| now() < hold.max_hold_end && !hold.request.keep_on_failure);
-    let held = unexpired
-        .flat_map(AgentHold::guards)
-        .filter(|guard| !guard.remaining().is_zero());
-    let abandoned = held.map(|guard| Notice::Abandoned(guard.claim())).collect();
-
-    // Concurrently, so that a lock that the store cannot release now does not delay the others.
-    let abandon = async |hold: AgentHold| {
-        let _pending = presence.count_release();
-        hold.abandon(&client).await;
-    };
-    join_all(holds.into_iter().map(abandon)).await;
-    notices::post(&client, abandoned).await;
 }

@@ -4,7 +4,6 @@
 //! as they last, which can be a day. That is cheap for a few locks, and frees them when the store
 //! returns. So the agent gives up sooner the more releases it has to repeat.
 
-use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -17,38 +16,36 @@ const TOTAL_RETRY_LIMIT: Duration = Duration::from_secs(10 * 24 * 3600);
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Counts the clients that may still work under their locks, and the unfinished releases.
+/// What an agent still has to stay for.
 #[derive(Default)]
 pub struct Presence {
-    clients: watch::Sender<usize>,
-    releases: Rc<()>,
+    /// The clients that may still work under their locks.
+    pub clients: Counter,
+    /// The locks that are being released.
+    pub releases: Counter,
 }
 
-/// Counts one client until it is dropped.
-pub struct PresentClient(watch::Sender<usize>);
+/// Counts unfinished work. Clones share the count.
+#[derive(Clone, Default)]
+pub struct Counter(watch::Sender<usize>);
+
+/// Stays in its [`Counter`] until it is dropped.
+pub struct CounterGuard {
+    total: watch::Sender<usize>,
+    amount: usize,
+}
 
 impl Presence {
-    /// Counts a new client.
-    pub fn enter(&self) -> PresentClient {
-        self.clients.send_modify(|count| *count += 1);
-        PresentClient(self.clients.clone())
-    }
-
-    /// Counts a release until the result is dropped.
-    pub fn count_release(&self) -> Rc<()> {
-        Rc::clone(&self.releases)
-    }
-
     /// Waits until no client is left, and no release has finished for too long.
     pub async fn cleanup_timeout(&self) {
-        let mut clients = self.clients.subscribe();
+        let mut clients = self.clients.0.subscribe();
         let mut stalled_for = Duration::ZERO;
 
         loop {
             let _ = clients.wait_for(|count| *count == 0).await;
-            let pending = self.pending_releases();
+            let pending = self.releases.get();
             let had_client = timeout(PROGRESS_INTERVAL, clients.changed()).await.is_ok();
-            if had_client || self.pending_releases() != pending {
+            if had_client || self.releases.get() != pending {
                 stalled_for = Duration::ZERO;
                 continue;
             }
@@ -59,19 +56,33 @@ impl Presence {
             }
         }
     }
-
-    fn pending_releases(&self) -> usize {
-        Rc::strong_count(&self.releases) - 1
-    }
 }
 
 fn should_give_up(stalled_for: Duration, releases: usize) -> bool {
     stalled_for >= MIN_CLEANUP_TIMEOUT && stalled_for.mul_f64(releases as f64) >= TOTAL_RETRY_LIMIT
 }
 
-impl Drop for PresentClient {
+impl Counter {
+    /// Adds `amount` until the result is dropped.
+    pub fn add(&self, amount: usize) -> CounterGuard {
+        let total = self.0.clone();
+        total.send_modify(|count| *count += amount);
+        CounterGuard { total, amount }
+    }
+
+    /// Waits until all guards are dropped.
+    pub async fn wait_for_zero(&self) {
+        let _ = self.0.subscribe().wait_for(|count| *count == 0).await;
+    }
+
+    fn get(&self) -> usize {
+        *self.0.borrow()
+    }
+}
+
+impl Drop for CounterGuard {
     fn drop(&mut self) {
-        self.0.send_modify(|count| *count -= 1);
+        self.total.send_modify(|count| *count -= self.amount);
     }
 }
 

@@ -111,6 +111,11 @@ impl Connection {
         self.response(id)
     }
 
+    /// Waits until the agent has closed the connection.
+    pub fn wait_until_closed(&mut self) {
+        std::io::copy(&mut self.stream, &mut std::io::sink()).unwrap();
+    }
+
     /// Returns the grant.
     pub fn acquire(&mut self, request: Value) -> Value {
         let grant = self.request("acquire", request);

@@ -14,25 +14,24 @@
 
 mod handover;
 mod hello;
+mod release;
 mod resume;
 mod supervisor;
 
 use super::claims::{SessionClaim, SessionClaims};
 use super::clients::ClientPool;
-use super::hold::{AgentHold, HoldLoss, ReleaseResult, abandon_all};
+use super::hold::{AgentHold, HoldLoss};
 use super::lines::{Outbox, RequestReader};
 use super::link::{ConnectedClient, StoreLink};
-use super::presence::{Presence, PresentClient};
+use super::presence::{Counter, Presence};
 use super::requests::{
-    AcquireRequest, AgentRequest, CheckRequest, CredentialsRequest, HoldRef, LockRef,
-    ReleaseRequest, ResizeRequest,
+    AcquireRequest, AgentRequest, CheckRequest, CredentialsRequest, HoldRef, LockRef, ResizeRequest,
 };
 use super::responses::{
     AsString, BusyResponse, CapacityMismatch, ChangeEvent, CredentialsResponse, GrantResponse,
     LeaseResponse, LossEvent, ResumedLock, StoreResponse,
 };
 use super::subprocesses::Subprocesses;
-use super::worker::HoldEnd;
 use crate::os::now;
 use crate::os::peer::ClientConnection;
 use crate::output::view::{LockView, millis};
@@ -80,6 +79,8 @@ pub struct Session {
     /// Set if the client runs under `leasehold entrypoint`.
     subprocesses: Option<Subprocesses>,
     presence: Rc<Presence>,
+    /// The tasks that release holds. The link to the store must stay open for them.
+    release_tasks: Counter,
 }
 
 /// What a session needs from its agent.
@@ -93,7 +94,7 @@ pub struct SessionContext<'a> {
 }
 
 impl Session {
-    /// Serves one connection until the client closes it.
+    /// Serves one connection until the client closes it, and its releases have finished.
     pub async fn serve(
         SessionContext {
             clients,
@@ -108,41 +109,43 @@ impl Session {
             process: peer,
             ..
         } = client;
-        let present = presence.enter();
+        let present = presence.clients.add(1);
         let (outbox, write) = Outbox::new(output);
         let subprocesses = peer.pid.and_then(Subprocesses::of);
 
         let work = async move {
             let mut input = RequestReader::new(input);
-            if let Some((version, link)) =
-                hello::handshake(clients, &mut input, &outbox, peer.pid).await
-            {
-                let (sender, losses) = unbounded_channel();
-                let session = Rc::new(Session::new(
-                    version,
-                    link,
-                    outbox,
-                    sender,
-                    subprocesses,
-                    Rc::clone(presence),
-                ));
-                let supervisor = Rc::clone(&session).supervise(closing, peer, losses);
-                let mut supervisor = spawn_local(supervisor);
+            let (version, link) = hello::handshake(clients, &mut input, &outbox, peer.pid).await?;
 
-                // The connection can stay open when the session must end: a forked child has
-                // inherited it, or the agent is shutting down.
-                tokio::select! {
-                    () = session.read_requests(&mut input) => supervisor.abort(),
-                    _ = &mut supervisor => {}
-                }
+            let (sender, losses) = unbounded_channel();
+            let session = Rc::new(Session::new(
+                version,
+                link,
+                outbox,
+                sender,
+                subprocesses,
+                Rc::clone(presence),
+            ));
+            let supervisor = Rc::clone(&session).supervise(closing, peer, losses);
+            let mut supervisor = spawn_local(supervisor);
 
-                session.refresh_task.take().inspect(AbortHandle::abort);
-                session.close(present).await;
-                clients.check_in(session.link.key());
+            // The connection can stay open when the session must end: a forked child has
+            // inherited it, or the agent is shutting down.
+            tokio::select! {
+                () = session.read_requests(&mut input) => supervisor.abort(),
+                _ = &mut supervisor => {}
             }
+
+            session.refresh_task.take().inspect(AbortHandle::abort);
+            session.close(present).await;
+            Some((Rc::clone(&session.link), session.release_tasks.clone()))
         };
 
-        tokio::join!(work, write);
+        let (closed, ()) = tokio::join!(work, write);
+        if let Some((link, release_tasks)) = closed {
+            release_tasks.wait_for_zero().await;
+            clients.check_in(link.key());
+        }
     }
 
     fn new(
@@ -166,6 +169,7 @@ impl Session {
             refresh_task: Cell::new(None),
             subprocesses,
             presence,
+            release_tasks: Counter::default(),
         }
     }
 
@@ -486,62 +490,6 @@ impl Session {
         });
     }
 
-    fn release(self: &Rc<Session>, id: u64, req: &ReleaseRequest, read_at: Instant) {
-        let hold_id = req.hold;
-        let removed = self.claims.borrow_mut().remove(hold_id);
-        let Some(SessionClaim::Holding(mut hold)) = removed else {
-            // A client that stops waiting for the response to `detach` sends a `release`, whose id
-            // is no longer known here. It will never read the ticket, so release the detached
-            // locks, which would otherwise stay until they expire.
-            if removed.is_none() {
-                self.undo_detach(hold_id, read_at);
-            }
-            self.cancel(hold_id, removed);
-            return self.outbox.respond(id, LeaseResponse::from(Duration::ZERO));
-        };
-
-        let remaining = self.time_left(hold_id, &mut hold, read_at);
-        let session = Rc::clone(self);
-        // The ticket's mutex is released in the task below. If this process resumes the ticket
-        // again before that, it must wait for the release instead of reporting another worker.
-        hold.worker().inspect(|worker| worker.announce_exit());
-
-        // `Done` and `Released` differ only for a hold that was resumed with `keep_on_failure`.
-        // `Done` releases its locks, while `Released` frees only the ticket's mutex, so that the
-        // job can be retried.
-        let ending = if remaining.is_zero() {
-            HoldEnd::Lost
-        } else if req.done {
-            HoldEnd::Done
-        } else {
-            HoldEnd::Released
-        };
-
-        spawn_local(async move {
-            let _pending = session.presence.count_release();
-            let sole_claim = if let [guard] = hold.guards() {
-                Some(guard.claim())
-            } else {
-                None
-            };
-
-            let ReleaseResult { was_held, warning } = hold.release(&session.client(), ending).await;
-            let reported = if was_held { remaining } else { Duration::ZERO };
-            session
-                .outbox
-                .respond(id, LeaseResponse::from(reported).with_warning(warning));
-
-            // The lease looked valid, but the store no longer had the lock, so monitors do not know
-            // of this loss yet. For a set, the result does not say which lock was lost.
-            if let Some(claim) = sole_claim
-                && !was_held
-                && !remaining.is_zero()
-            {
-                session.publish(vec![Notice::Lost(claim)]);
-            }
-        });
-    }
-
     /// Cancels the wait or the watch that the request `id` started.
     fn cancel(&self, id: u64, claim: Option<SessionClaim>) {
         match claim {
@@ -605,33 +553,6 @@ impl Session {
                 Err(error) => session.outbox.fail(id, error),
             }
         });
-    }
-
-    /// Cancels the waits and watches of a disconnected client, and abandons its holds.
-    async fn close(&self, present: PresentClient) {
-        let mut holds = Vec::new();
-        for claim in self.claims.take().into_claims() {
-            match claim {
-                SessionClaim::Holding(hold) => holds.push(*hold),
-                SessionClaim::Waiting(task) | SessionClaim::Watching(task) => task.abort(),
-            }
-        }
-
-        if !holds.is_empty()
-            && let Some(subprocesses) = &self.subprocesses
-        {
-            subprocesses.wait_for_exit().await;
-        }
-        drop(present);
-
-        if !holds.is_empty() {
-            abandon_all(holds, self.client(), Rc::clone(&self.presence)).await;
-        }
-
-        // A client often exits right after a loss, and disconnecting would cancel its notice.
-        if let Some(task) = self.notice_task.take() {
-            let _ = task.await;
-        }
     }
 }
 

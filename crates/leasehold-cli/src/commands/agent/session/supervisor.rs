@@ -5,7 +5,7 @@
 
 use super::Session;
 use crate::commands::agent::claims::SessionClaim;
-use crate::commands::agent::hold::{HoldLoss, abandon_all};
+use crate::commands::agent::hold::HoldLoss;
 use crate::os::now;
 use crate::os::peer::{ClientProcess, ProcessState};
 use crate::os::service::process_state;
@@ -14,7 +14,6 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
-use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 /// How often the agent checks whether a client with locks is stopped or silent.
@@ -107,11 +106,7 @@ impl Session {
         for (id, reason) in overdue {
             if let Some(SessionClaim::Holding(mut hold)) = claims.remove(id) {
                 self.report_loss(id, &mut hold, reason);
-                spawn_local(abandon_all(
-                    vec![*hold],
-                    self.client(),
-                    Rc::clone(&self.presence),
-                ));
+                self.abandon(vec![*hold]);
             }
         }
     }
