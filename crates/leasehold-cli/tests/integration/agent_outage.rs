@@ -1,9 +1,9 @@
 //! An agent's client exits while the store is down.
 
-use crate::support::agent::Agent;
+use crate::support::agent::{Agent, Connection, start_on_stdio};
 use crate::support::server::Server;
 use crate::support::{TestDir, wait_for};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -12,43 +12,68 @@ const HOUR_MS: u64 = 3_600_000;
 /// Longer than a client's shutdown waits for its releases.
 const RECOVERY_DELAY: Duration = Duration::from_secs(8);
 
+fn acquire_extended(client: &mut Connection, name: &str) -> Value {
+    let grant = client.acquire(json!({"name": name, "ttl_ms": HOUR_MS}));
+    client.request(
+        "check",
+        json!({"hold": grant["id"], "extended_ttl_ms": HOUR_MS}),
+    );
+    grant
+}
+
+fn fail_to_release(client: &mut Connection, grant: &Value) {
+    let response = client.request("release", json!({"hold": grant["id"]}));
+    assert!(response["warnings"].is_array(), "{response}");
+}
+
 #[test]
 fn extended_lock_is_released_after_its_client_has_gone() {
     let dir = TestDir::new();
     let mut server = Server::start(&dir, &["--appendonly", "yes", "--appendfsync", "always"]);
-    let [mut released, abandoned] = ["released", "abandoned"].map(|name| {
-        let mut agent = Agent::start(&dir, &server.url());
-        let grant = agent.acquire(json!({"name": name, "ttl_ms": HOUR_MS}));
-        agent.request(
-            "check",
-            json!({"hold": grant["id"], "extended_ttl_ms": HOUR_MS}),
-        );
-        (agent, grant)
-    });
+    let (mut first_agent, mut releasing) = start_on_stdio(&dir, &server.url());
+    let (mut second_agent, mut abandoning) = start_on_stdio(&dir, &server.url());
+    let grant = acquire_extended(&mut releasing, "released");
+    acquire_extended(&mut abandoning, "abandoned");
 
     server.kill();
-    let (agent, grant) = &mut released;
-    let response = agent.request("release", json!({"hold": grant["id"]}));
-    assert!(response["warnings"].is_array(), "{response}");
-
-    // A client that is still running must be free to move to another agent.
-    agent.process.signal("TERM");
-    agent.wait_until_closed();
-
-    let processes = [released, abandoned].map(|(agent, _)| {
-        agent.process.signal("TERM");
-        agent.disconnect()
-    });
+    fail_to_release(&mut releasing, &grant);
+    drop((releasing, abandoning));
     sleep(RECOVERY_DELAY);
     server.restart();
-    for mut process in processes {
-        process.wait();
-    }
 
+    assert!(first_agent.wait().success() && second_agent.wait().success());
     let mut successor = Agent::start(&dir, &server.url());
     for name in ["released", "abandoned"] {
         successor.acquire(json!({"name": name, "wait_ms": 0}));
     }
+}
+
+#[test]
+fn rejected_release_does_not_keep_the_agent() {
+    let dir = TestDir::new();
+    let server = Server::start(&dir, &[]);
+    let (mut agent, mut client) = start_on_stdio(&dir, &server.url());
+    let grant = acquire_extended(&mut client, "a");
+
+    server.query("ACL SETUSER default resetkeys");
+    fail_to_release(&mut client, &grant);
+    drop(client);
+
+    assert!(agent.wait().success());
+}
+
+#[test]
+fn failed_release_does_not_block_the_shutdown_of_a_shared_agent() {
+    let dir = TestDir::new();
+    let mut server = Server::start(&dir, &[]);
+    let mut agent = Agent::start(&dir, &server.url());
+    let grant = acquire_extended(&mut agent, "a");
+
+    server.kill();
+    fail_to_release(&mut agent, &grant);
+    agent.process.signal("TERM");
+
+    assert!(agent.process.wait().code().is_some());
 }
 
 #[test]

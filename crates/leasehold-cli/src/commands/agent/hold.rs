@@ -17,7 +17,7 @@ use crate::os::now;
 use crate::output::released::cooldown_warning;
 use crate::output::stderr::print_message;
 use futures_util::FutureExt;
-use futures_util::future::{LocalBoxFuture, join_all, try_join_all};
+use futures_util::future::{join_all, try_join_all};
 use leasehold::{
     Client, DetachedHold, Error, Guard, GuardSet, HoldPolicy, Instant, LossReason, Notice, Released,
 };
@@ -51,8 +51,8 @@ pub struct ReleaseResult {
     pub was_held: bool,
     /// Set if the cooldown may be missing, or if the lock may still be held.
     pub warning: Option<String>,
-    /// Completes the release of extended locks. The caller runs it after it has responded.
-    pub retry: Option<LocalBoxFuture<'static, ()>>,
+    /// Extended locks that the store may still have, with their cooldown. The caller releases them.
+    pub unreleased: Option<(ExtendedLocks, Duration)>,
 }
 
 /// The reason why a client lost a lock.
@@ -285,10 +285,8 @@ impl AgentHold {
                 .map(|all| all.iter().all(is_ok))
         };
 
-        let retry = match extended {
-            Some(extended) if was_held != Some(true) => {
-                Some(extended.release(min_hold_end.since(now())).boxed_local())
-            }
+        let unreleased = match extended {
+            Some(extended) if was_held != Some(true) => Some((extended, min_hold_end.since(now()))),
             _ => None,
         };
 
@@ -307,7 +305,7 @@ impl AgentHold {
         ReleaseResult {
             was_held: was_held.unwrap_or(true),
             warning,
-            retry,
+            unreleased,
         }
     }
 
@@ -457,7 +455,7 @@ impl AgentHold {
         // `lock_delay` must not shorten a `min_hold_ms` cooldown that is still running.
         let cooldown = lock_delay.max(self.min_hold_end.since(now()));
         if let Some(extended) = self.extended.take() {
-            extended.release(cooldown).await;
+            extended.release(cooldown, |_| true).await;
             return;
         }
 

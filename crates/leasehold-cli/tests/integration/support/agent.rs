@@ -4,6 +4,7 @@ use super::{Process, STEP_TIMEOUT, TestDir, wait_for};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::ops::{Deref, DerefMut};
+use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -53,6 +54,17 @@ impl Agent {
     pub fn connect(&self, hello: Value) -> Connection {
         Connection::open(UnixStream::connect(&self.socket).unwrap(), hello)
     }
+}
+
+/// Starts an agent that serves one connection on stdin and stdout.
+pub fn start_on_stdio(dir: &TestDir, url: &str) -> (Process, Connection) {
+    let (ours, theirs) = UnixStream::pair().unwrap();
+    let child = dir
+        .leasehold(&["agent", "--url", url])
+        .stdin(OwnedFd::from(theirs.try_clone().unwrap()))
+        .stdout(OwnedFd::from(theirs))
+        .spawn();
+    (Process(child.unwrap()), Connection::open(ours, json!({})))
 }
 
 impl Deref for Agent {
@@ -109,11 +121,6 @@ impl Connection {
     pub fn request(&mut self, verb: &str, request: Value) -> Value {
         let id = self.send(verb, request);
         self.response(id)
-    }
-
-    /// Waits until the agent has closed the connection.
-    pub fn wait_until_closed(&mut self) {
-        std::io::copy(&mut self.stream, &mut std::io::sink()).unwrap();
     }
 
     /// Returns the grant.

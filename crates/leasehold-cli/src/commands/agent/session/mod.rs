@@ -79,8 +79,8 @@ pub struct Session {
     /// Set if the client runs under `leasehold entrypoint`.
     subprocesses: Option<Subprocesses>,
     presence: Rc<Presence>,
-    /// The tasks that release holds. The link to the store must stay open for them.
-    release_tasks: Counter,
+    /// The failed releases that are being retried. The link to the store must stay open for them.
+    release_retries: Counter,
 }
 
 /// What a session needs from its agent.
@@ -113,6 +113,7 @@ impl Session {
         let (outbox, write) = Outbox::new(output);
         let subprocesses = peer.pid.and_then(Subprocesses::of);
 
+        let mut shutdown = closing.clone();
         let work = async move {
             let mut input = RequestReader::new(input);
             let (version, link) = hello::handshake(clients, &mut input, &outbox, peer.pid).await?;
@@ -138,12 +139,16 @@ impl Session {
 
             session.refresh_task.take().inspect(AbortHandle::abort);
             session.close(present).await;
-            Some((Rc::clone(&session.link), session.release_tasks.clone()))
+            Some((Rc::clone(&session.link), session.release_retries.clone()))
         };
 
         let (closed, ()) = tokio::join!(work, write);
-        if let Some((link, release_tasks)) = closed {
-            release_tasks.wait_for_zero().await;
+        if let Some((link, release_retries)) = closed {
+            // Releases that are still retried must not delay the restart of a shared agent.
+            tokio::select! {
+                () = release_retries.wait_for_zero() => {}
+                _ = shutdown.wait_for(|is_closing| *is_closing) => {}
+            }
             clients.check_in(link.key());
         }
     }
@@ -169,7 +174,7 @@ impl Session {
             refresh_task: Cell::new(None),
             subprocesses,
             presence,
-            release_tasks: Counter::default(),
+            release_retries: Counter::default(),
         }
     }
 

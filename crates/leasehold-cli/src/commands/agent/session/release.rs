@@ -2,6 +2,7 @@
 
 use super::Session;
 use crate::commands::agent::claims::SessionClaim;
+use crate::commands::agent::extended::ExtendedLocks;
 use crate::commands::agent::hold::{AgentHold, ReleaseResult};
 use crate::commands::agent::presence::CounterGuard;
 use crate::commands::agent::requests::ReleaseRequest;
@@ -9,7 +10,7 @@ use crate::commands::agent::responses::LeaseResponse;
 use crate::commands::agent::worker::HoldEnd;
 use crate::store::notices;
 use futures_util::future::join_all;
-use leasehold::{Instant, Notice};
+use leasehold::{Error, ErrorKind, Instant, Notice};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_local};
@@ -46,7 +47,6 @@ impl Session {
             HoldEnd::Released
         };
 
-        let running = self.release_tasks.add(1);
         spawn_local(async move {
             let _pending = session.presence.releases.add(hold.guards().len());
             let sole_claim = if let [guard] = hold.guards() {
@@ -58,7 +58,7 @@ impl Session {
             let ReleaseResult {
                 was_held,
                 warning,
-                retry,
+                unreleased,
             } = hold.release(&session.client(), ending).await;
             let reported = if was_held { remaining } else { Duration::ZERO };
             session
@@ -74,13 +74,24 @@ impl Session {
                 session.publish(vec![Notice::Lost(claim)]);
             }
 
-            // The session would keep the connection open for the whole outage.
-            drop(session);
-            if let Some(retry) = retry {
-                retry.await;
+            if let Some((locks, cooldown)) = unreleased {
+                session.retry_release(locks, cooldown).await;
             }
-            drop(running);
         });
+    }
+
+    /// Retries after any error while the session lasts. After that, it only waits out an outage,
+    /// since an error such as a changed password may never end.
+    async fn retry_release(self: Rc<Session>, locks: ExtendedLocks, cooldown: Duration) {
+        let _running = self.release_retries.add(1);
+
+        // A strong reference would keep the connection open.
+        let session = Rc::downgrade(&self);
+        drop(self);
+
+        let may_retry =
+            |error: &Error| error.kind() == ErrorKind::Unavailable || session.strong_count() > 0;
+        locks.release(cooldown, may_retry).await;
     }
 
     /// Starts to release holds without their client's request, and then notifies monitors.
@@ -88,7 +99,6 @@ impl Session {
         let client = self.client();
         let presence = Rc::clone(&self.presence);
         let abandoned = holds.iter().flat_map(AgentHold::abandon_notices).collect();
-        let running = self.release_tasks.add(1);
 
         spawn_local(async move {
             let abandon = async |hold: AgentHold| {
@@ -99,7 +109,6 @@ impl Session {
             // Concurrently, so that a lock that the store cannot release now delays no other.
             join_all(holds.into_iter().map(abandon)).await;
             notices::post(&client, abandoned).await;
-            drop(running);
         })
     }
 
