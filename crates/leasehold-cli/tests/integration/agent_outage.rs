@@ -27,25 +27,19 @@ fn fail_to_release(client: &mut Connection, grant: &Value) {
 }
 
 #[test]
-fn extended_lock_is_released_after_its_client_has_gone() {
+fn abandoned_extended_lock_is_released_after_the_outage() {
     let dir = TestDir::new();
     let mut server = Server::start(&dir, &["--appendonly", "yes", "--appendfsync", "always"]);
-    let (mut first_agent, mut releasing) = start_on_stdio(&dir, &server.url());
-    let (mut second_agent, mut abandoning) = start_on_stdio(&dir, &server.url());
-    let grant = acquire_extended(&mut releasing, "released");
-    acquire_extended(&mut abandoning, "abandoned");
+    let (mut agent, mut client) = start_on_stdio(&dir, &server.url());
+    acquire_extended(&mut client, "a");
 
     server.kill();
-    fail_to_release(&mut releasing, &grant);
-    drop((releasing, abandoning));
+    drop(client);
     sleep(RECOVERY_DELAY);
     server.restart();
 
-    assert!(first_agent.wait().success() && second_agent.wait().success());
-    let mut successor = Agent::start(&dir, &server.url());
-    for name in ["released", "abandoned"] {
-        successor.acquire(json!({"name": name, "wait_ms": 0}));
-    }
+    assert!(agent.wait().success());
+    Agent::start(&dir, &server.url()).acquire(json!({"name": "a", "wait_ms": 0}));
 }
 
 #[test]

@@ -6,7 +6,7 @@
 
 use crate::os::now;
 use futures_util::future::join_all;
-use leasehold::{Client, DetachedHold, Error, Guard};
+use leasehold::{Client, DetachedHold, Guard};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::{AbortHandle, spawn_local};
@@ -48,16 +48,15 @@ impl ExtendedLocks {
         self.ttl
     }
 
-    /// Releases the locks, and retries while the store may have them and `may_retry` returns true.
-    pub async fn release(self, cooldown: Duration, may_retry: impl Fn(&Error) -> bool) {
+    /// Releases the locks, and retries for as long as the store may have them.
+    pub async fn release(self, cooldown: Duration) {
         self.renewals.abort();
         let deadline = now() + self.ttl;
-        let retry_if = |error: &Error| now() < deadline && may_retry(error);
 
         let releases = self
             .claims
             .iter()
-            .map(|claim| claim.release_abandoned_retrying(cooldown, retry_if));
+            .map(|claim| claim.release_abandoned_retrying(cooldown, |_| now() < deadline));
         join_all(releases).await;
     }
 }

@@ -23,6 +23,7 @@ use leasehold::{
 };
 use std::fmt;
 use std::time::Duration;
+use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 const DETACH_TIMEOUT: Duration = Duration::from_secs(8);
@@ -51,8 +52,6 @@ pub struct ReleaseResult {
     pub was_held: bool,
     /// Set if the cooldown may be missing, or if the lock may still be held.
     pub warning: Option<String>,
-    /// Extended locks that the store may still have, with their cooldown. The caller releases them.
-    pub unreleased: Option<(ExtendedLocks, Duration)>,
 }
 
 /// The reason why a client lost a lock.
@@ -285,10 +284,13 @@ impl AgentHold {
                 .map(|all| all.iter().all(is_ok))
         };
 
-        let unreleased = match extended {
-            Some(extended) if was_held != Some(true) => Some((extended, min_hold_end.since(now()))),
-            _ => None,
-        };
+        // The agent does not stay for this retry. If the store never returns, as after a test run,
+        // it would be left running for a day.
+        if let Some(extended) = extended
+            && was_held != Some(true)
+        {
+            spawn_local(extended.release(min_hold_end.since(now())));
+        }
 
         let warning = match was_held {
             Some(false) | None if starts_cooldown => {
@@ -305,7 +307,6 @@ impl AgentHold {
         ReleaseResult {
             was_held: was_held.unwrap_or(true),
             warning,
-            unreleased,
         }
     }
 
@@ -455,7 +456,7 @@ impl AgentHold {
         // `lock_delay` must not shorten a `min_hold_ms` cooldown that is still running.
         let cooldown = lock_delay.max(self.min_hold_end.since(now()));
         if let Some(extended) = self.extended.take() {
-            extended.release(cooldown, |_| true).await;
+            extended.release(cooldown).await;
             return;
         }
 

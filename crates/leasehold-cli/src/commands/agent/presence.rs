@@ -25,8 +25,8 @@ pub struct Presence {
     pub releases: Counter,
 }
 
-/// Counts unfinished work. Clones share the count.
-#[derive(Clone, Default)]
+/// Counts unfinished work.
+#[derive(Default)]
 pub struct Counter(watch::Sender<usize>);
 
 /// Stays in its [`Counter`] until it is dropped.
@@ -68,11 +68,6 @@ impl Counter {
         let total = self.0.clone();
         total.send_modify(|count| *count += amount);
         CounterGuard { total, amount }
-    }
-
-    /// Waits until all guards are dropped.
-    pub async fn wait_for_zero(&self) {
-        let _ = self.0.subscribe().wait_for(|count| *count == 0).await;
     }
 
     fn get(&self) -> usize {

@@ -23,7 +23,7 @@ use super::clients::ClientPool;
 use super::hold::{AgentHold, HoldLoss};
 use super::lines::{Outbox, RequestReader};
 use super::link::{ConnectedClient, StoreLink};
-use super::presence::{Counter, Presence};
+use super::presence::Presence;
 use super::requests::{
     AcquireRequest, AgentRequest, CheckRequest, CredentialsRequest, HoldRef, LockRef, ResizeRequest,
 };
@@ -79,8 +79,6 @@ pub struct Session {
     /// Set if the client runs under `leasehold entrypoint`.
     subprocesses: Option<Subprocesses>,
     presence: Rc<Presence>,
-    /// The failed releases that are being retried. The link to the store must stay open for them.
-    release_retries: Counter,
 }
 
 /// What a session needs from its agent.
@@ -94,7 +92,7 @@ pub struct SessionContext<'a> {
 }
 
 impl Session {
-    /// Serves one connection until the client closes it, and its releases have finished.
+    /// Serves one connection until the client closes it.
     pub async fn serve(
         SessionContext {
             clients,
@@ -113,44 +111,37 @@ impl Session {
         let (outbox, write) = Outbox::new(output);
         let subprocesses = peer.pid.and_then(Subprocesses::of);
 
-        let mut shutdown = closing.clone();
         let work = async move {
             let mut input = RequestReader::new(input);
-            let (version, link) = hello::handshake(clients, &mut input, &outbox, peer.pid).await?;
+            if let Some((version, link)) =
+                hello::handshake(clients, &mut input, &outbox, peer.pid).await
+            {
+                let (sender, losses) = unbounded_channel();
+                let session = Rc::new(Session::new(
+                    version,
+                    link,
+                    outbox,
+                    sender,
+                    subprocesses,
+                    Rc::clone(presence),
+                ));
+                let supervisor = Rc::clone(&session).supervise(closing, peer, losses);
+                let mut supervisor = spawn_local(supervisor);
 
-            let (sender, losses) = unbounded_channel();
-            let session = Rc::new(Session::new(
-                version,
-                link,
-                outbox,
-                sender,
-                subprocesses,
-                Rc::clone(presence),
-            ));
-            let supervisor = Rc::clone(&session).supervise(closing, peer, losses);
-            let mut supervisor = spawn_local(supervisor);
+                // The connection can stay open when the session must end: a forked child has
+                // inherited it, or the agent is shutting down.
+                tokio::select! {
+                    () = session.read_requests(&mut input) => supervisor.abort(),
+                    _ = &mut supervisor => {}
+                }
 
-            // The connection can stay open when the session must end: a forked child has
-            // inherited it, or the agent is shutting down.
-            tokio::select! {
-                () = session.read_requests(&mut input) => supervisor.abort(),
-                _ = &mut supervisor => {}
+                session.refresh_task.take().inspect(AbortHandle::abort);
+                session.close(present).await;
+                clients.check_in(session.link.key());
             }
-
-            session.refresh_task.take().inspect(AbortHandle::abort);
-            session.close(present).await;
-            Some((Rc::clone(&session.link), session.release_retries.clone()))
         };
 
-        let (closed, ()) = tokio::join!(work, write);
-        if let Some((link, release_retries)) = closed {
-            // Releases that are still retried must not delay the restart of a shared agent.
-            tokio::select! {
-                () = release_retries.wait_for_zero() => {}
-                _ = shutdown.wait_for(|is_closing| *is_closing) => {}
-            }
-            clients.check_in(link.key());
-        }
+        tokio::join!(work, write);
     }
 
     fn new(
@@ -174,7 +165,6 @@ impl Session {
             refresh_task: Cell::new(None),
             subprocesses,
             presence,
-            release_retries: Counter::default(),
         }
     }
 

@@ -2,7 +2,6 @@
 
 use super::Session;
 use crate::commands::agent::claims::SessionClaim;
-use crate::commands::agent::extended::ExtendedLocks;
 use crate::commands::agent::hold::{AgentHold, ReleaseResult};
 use crate::commands::agent::presence::CounterGuard;
 use crate::commands::agent::requests::ReleaseRequest;
@@ -10,7 +9,7 @@ use crate::commands::agent::responses::LeaseResponse;
 use crate::commands::agent::worker::HoldEnd;
 use crate::store::notices;
 use futures_util::future::join_all;
-use leasehold::{Error, ErrorKind, Instant, Notice};
+use leasehold::{Instant, Notice};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_local};
@@ -55,11 +54,7 @@ impl Session {
                 None
             };
 
-            let ReleaseResult {
-                was_held,
-                warning,
-                unreleased,
-            } = hold.release(&session.client(), ending).await;
+            let ReleaseResult { was_held, warning } = hold.release(&session.client(), ending).await;
             let reported = if was_held { remaining } else { Duration::ZERO };
             session
                 .outbox
@@ -73,25 +68,7 @@ impl Session {
             {
                 session.publish(vec![Notice::Lost(claim)]);
             }
-
-            if let Some((locks, cooldown)) = unreleased {
-                session.retry_release(locks, cooldown).await;
-            }
         });
-    }
-
-    /// Retries after any error while the session lasts. After that, it only waits out an outage,
-    /// since an error such as a changed password may never end.
-    async fn retry_release(self: Rc<Session>, locks: ExtendedLocks, cooldown: Duration) {
-        let _running = self.release_retries.add(1);
-
-        // A strong reference would keep the connection open.
-        let session = Rc::downgrade(&self);
-        drop(self);
-
-        let may_retry =
-            |error: &Error| error.kind() == ErrorKind::Unavailable || session.strong_count() > 0;
-        locks.release(cooldown, may_retry).await;
     }
 
     /// Starts to release holds without their client's request, and then notifies monitors.
