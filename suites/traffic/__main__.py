@@ -1,0 +1,88 @@
+"""Usage: LEASEHOLD_PROGRAM=PATH LEASEHOLD_LAST_RELEASE=PATH python -m traffic [WORKLOAD...]."""
+
+import os
+import sys
+from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import ExitStack
+from functools import cache
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from time import monotonic
+
+from conformance.processes import redis_server
+from conformance.verdicts import LIMIT
+from testkit.databases import mariadb_server, postgres_server
+from testkit.etcd import etcd_server
+from traffic.catalog import WORKLOADS
+from traffic.ideal import simulate
+from traffic.replay import Replay
+from traffic.report import print_round, print_summary
+from traffic.verdict import IDEAL, NEW, OLD, POLLED, Round, failures, needs_repeats, scores
+
+RUN_TIMEOUT = 14.5 * 60
+START_DELAY = 1
+SERVERS = {"postgres": postgres_server, "mariadb": mariadb_server, "etcd": etcd_server}
+PROGRAMS = {NEW: "LEASEHOLD_PROGRAM"} | dict.fromkeys([OLD, POLLED], "LEASEHOLD_LAST_RELEASE")
+
+
+def main(names: list[str], stack: ExitStack) -> int:
+    """Run the workloads, and return the exit code."""
+    if set(names) - set(WORKLOADS) or not all(map(os.environ.get, PROGRAMS.values())):
+        print(__doc__, "Workloads:", *WORKLOADS, sep="\n", file=sys.stderr)
+        return 2
+    seed = int(os.environ.get("LEASEHOLD_SEED", "1"))
+
+    # Each contender has its own process and servers, so that it cannot stall another one.
+    pool = stack.enter_context(ProcessPoolExecutor(len(PROGRAMS)))
+
+    @cache
+    def server(store: str, _contender: str) -> str:
+        if store in SERVERS:
+            return stack.enter_context(SERVERS[store]())
+        folder = Path(stack.enter_context(TemporaryDirectory()))
+        return stack.enter_context(redis_server(folder))[0]
+
+    def play(name: str) -> Round:
+        workload = WORKLOADS[name]
+        contenders = [NEW, OLD, POLLED] if workload.has_polled_rival else [NEW, OLD]
+        urls = {contender: server(workload.store, contender) for contender in contenders}
+        calls = list(workload.calls(seed))
+        outcomes = {IDEAL: simulate(workload, calls)}
+
+        running = {}
+        for contender, url in urls.items():
+            replay = Replay(workload, monotonic() + START_DELAY, polls=contender == POLLED)
+            program = os.environ[PROGRAMS[contender]]
+            running[contender] = pool.submit(replay.run, program, url, calls)
+        outcomes |= {contender: future.result() for contender, future in running.items()}
+        print_round(name, outcomes)
+        return outcomes
+
+    found = compare(names or list(WORKLOADS), play, monotonic() + RUN_TIMEOUT)
+    print("", *found, f"{'FAILED' if found else 'passed'} with LEASEHOLD_SEED={seed}", sep="\n")
+    return 1 if found else 0
+
+
+def compare(names: list[str], play: Callable[[str], Round], deadline: float) -> list[str]:
+    """Play each workload, and then repeat the close ones, the worst first. Return the failures."""
+
+    def has_time(name: str, rounds: int) -> bool:
+        return monotonic() + rounds * (WORKLOADS[name].seconds + LIMIT) < deadline
+
+    results = {name: [play(name)] for name in names if has_time(name, 1)}
+    close = [name for name in results if needs_repeats(results[name][0])]
+    for name in sorted(close, key=lambda name: -max(scores(results[name][0]).values())):
+        if has_time(name, 2):
+            results[name] += [play(name), play(name)]
+        else:
+            print(f"\n{name}: no time to repeat it, so its first round counts")
+
+    print_summary(results)
+    found = [f"{name}: {failure}" for name in results for failure in failures(results[name])]
+    return found + [f"{name}: no time to run it" for name in names if name not in results]
+
+
+if __name__ == "__main__":
+    with ExitStack() as resources:
+        sys.exit(main(sys.argv[1:], resources))

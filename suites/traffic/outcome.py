@@ -1,0 +1,47 @@
+"""What one contender did with a workload."""
+
+from collections import Counter
+
+from traffic.workload import Call
+
+
+class Outcome:
+    """Counts the calls of each group, and detects two holders."""
+
+    def __init__(self, capacity: int) -> None:
+        self.offered: Counter[str] = Counter()
+        self.served: Counter[str] = Counter()
+        self.load: Counter[str] = Counter()
+        self.errors = 0
+        self.faults: set[str] = set()
+        self._capacity = capacity
+        self._held: Counter[str] = Counter()
+        self._always_served: dict[Call, bool] = {}
+
+    def has_room(self, call: Call) -> bool:
+        """Return whether the current holders leave enough permits for a call."""
+        return all(self._held[name] + call.permits <= self._capacity for name in call.names)
+
+    def grant(self, call: Call) -> None:
+        """Record the start of a hold."""
+        if not self.has_room(call):
+            self.faults.add("two holders")
+        self._held.update(dict.fromkeys(call.names, call.permits))
+        self.offered.update(call.groups)
+        self.served.update(call.groups)
+        self._always_served.setdefault(call, True)
+
+    def release(self, call: Call) -> None:
+        """Record the end of a hold."""
+        self._held.subtract(dict.fromkeys(call.names, call.permits))
+
+    def reject(self, call: Call) -> None:
+        """Record a timeout or an error."""
+        self.offered.update(call.groups)
+        self._always_served[call] = False
+
+    def count_workers(self, calls: list[Call]) -> None:
+        """Add a group for the workers, since the number of jobs hides those that starve."""
+        for worker in {call for call in calls if call.repeats}:
+            self.offered["workers always served"] += 1
+            self.served["workers always served"] += self._always_served.get(worker, False)
