@@ -89,6 +89,8 @@ class Application:
         return self
 
     def __exit__(self, *_: object) -> None:
+        if self._is_async:
+            self.call(self.client.aclose)
         self.call(self.client.connection_pool.disconnect)
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()

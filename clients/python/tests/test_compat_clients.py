@@ -123,12 +123,15 @@ def test_a_prefix_may_appear_later(app: Application) -> None:
         assert use_lock(app, client) is None
 
 
-def test_a_selected_database_admits_one_holder(server: Server) -> None:
-    with Application("blocking", server.port, single_connection_client=True) as app:
-        app.client.select(1)
+@pytest.mark.parametrize("style", STYLES)
+def test_a_selected_database_admits_one_holder(style: str, server: Server) -> None:
+    with Application(style, server.port, single_connection_client=True) as app:
+        app.call(app.client.select, 1)
 
         with warns_once("another database"):
             assert use_lock(app, app.client) is None
+
+        assert app.call(app.client.client_info)["db"] == 1
 
 
 def test_a_token_of_redis_pys_lock_passes_to_another_object(server: Server) -> None:

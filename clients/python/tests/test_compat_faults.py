@@ -330,26 +330,29 @@ def test_the_long_ttl_is_renewed(server: Server, monkeypatch: pytest.MonkeyPatch
         eventually(lambda: server.admin.ttl("a") > SHORT_TTL + 1)
 
 
-def test_a_brief_hold_is_released_by_one_request(
-    app: Application, server: Server, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(_grants, "_BRIEF_HOLD_LIMIT", LIMIT)
-    lock = app.lock("a")
-    assert app.call(lock.acquire)
-    client_id = app.call(app.client.client_id)
+@pytest.mark.parametrize("style", STYLES)
+def test_a_release_obeys_the_socket_timeout(style: str, server: Server) -> None:
+    impatient = Application(style, server.port, socket_timeout=0.05)
 
-    app.call(lock.release)
+    with impatient, Application(style, server.port) as app:
+        lock = app.lock("a", thread_local=False)
+        assert app.call(lock.acquire)
+        lock.redis = impatient.client  # only the release gets the short timeout
+        server.admin.client_pause(round(LIMIT * 1000), all=False)
 
-    (client,) = server.admin.client_list(client_id=[str(client_id)])
-    assert client["cmd"].startswith("client")
-    assert not server.admin.exists("a")
+        with pytest.raises(redis.TimeoutError):
+            app.call(lock.release)
+
+        assert lock.local.token.grant.hold.ending is None, "it has waited for the agent"
+        server.admin.client_unpause()
+        eventually(lambda: not server.admin.exists("a"))
 
 
+@pytest.mark.parametrize("timeout", [None, 30])
 def test_the_release_of_a_brief_hold_reports_a_loss(
-    app: Application, server: Server, monkeypatch: pytest.MonkeyPatch
+    app: Application, server: Server, timeout: int | None
 ) -> None:
-    monkeypatch.setattr(_grants, "_BRIEF_HOLD_LIMIT", LIMIT)
-    lock = app.lock("a")
+    lock = app.lock("a", timeout=timeout)
     assert app.call(lock.acquire)
     server.admin.set("a", "rival")
 

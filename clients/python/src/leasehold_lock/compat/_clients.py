@@ -34,6 +34,11 @@ def is_fake(client: object) -> bool:
     return any(kind.__module__.startswith("fakeredis") for kind in kinds)
 
 
+def uses_sentinel(client: object) -> bool:
+    """Return whether a client asks Sentinel for its server."""
+    return hasattr(getattr(client, "connection_pool", None), "sentinel_manager")
+
+
 def encode(client: Any, value: object) -> bytes:
     """Return the bytes that a client sends for a name or a token."""
     if isinstance(value, bytes | bytearray | memoryview):
@@ -74,7 +79,7 @@ def _url_with(client: Any, options: dict[str, Any]) -> str:
         options = {**options, "ssl": True}
     database = options.get("db") or 0
 
-    if hasattr(pool, "sentinel_manager"):
+    if uses_sentinel(client):
         sentinels = [
             each.connection_pool.connection_kwargs for each in pool.sentinel_manager.sentinels
         ]

@@ -9,17 +9,21 @@ from __future__ import annotations
 
 import math
 import re
+from contextlib import suppress
+from functools import partial
 from typing import Any
 from weakref import WeakValueDictionary
 
 from redis import exceptions
 
 from .._connection import Call
-from .._errors import Unavailable
+from .._errors import LockError, Unavailable
+from .._flows import inspect
 from .._hold import Hold
 from .._lease import LOST
 from .._protocol import RESPONSE_TIMEOUT, encode, now
 from . import _scripts as scripts
+from ._clients import uses_sentinel
 from ._transports import Transport
 
 LOCK_DELAY_MS = 1
@@ -31,9 +35,6 @@ itself. And a waiter does not change the key's value, so that value can serve as
 
 VALUE_PATTERN = re.compile(rb"[0-9a-f]{32}\+[0-9]*")
 """The value of a key that an agent holds."""
-
-_BRIEF_HOLD_LIMIT = 0.05
-"""For so many seconds after a grant, a release does not first ask who owns the key."""
 
 _SWEEP_INTERVAL = 10.0
 """The shortest time between two searches for expired grants, in seconds."""
@@ -66,7 +67,7 @@ class Grant:
         self.alias = alias
         """The token that the application has chosen."""
 
-        self._granted_at = now()
+        self._has_client_seen_key = False
         self._is_releasing = False
         self._can_retry_release = False
         self._earliest_end = max(hold.deadline, hold.request.sent + hold.max_hold)
@@ -125,6 +126,16 @@ class Grant:
             loss = "max_hold" if now() >= hold.ends() else "store"
             hold.report.end(hold.ending, "" if was_owned else loss)
 
+    async def is_deleted(self, transport: Transport) -> bool:
+        """Return whether the agent confirms that the key is gone."""
+        hold = self.hold
+        connect = partial(transport.connect, hold.pool)
+        try:
+            lock = await transport.run(inspect(hold.pool, connect, hold.name, RESPONSE_TIMEOUT))
+        except LockError:
+            return False
+        return all(holder.claim != hold.grant_message["claim"] for holder in lock.holders)
+
     def mark_deleted(self) -> None:
         """End a grant whose key is gone. The agent then grants the lock to the next waiter."""
         if not self._is_releasing:
@@ -133,7 +144,22 @@ class Grant:
 
     async def is_owned(self, transport: Transport) -> bool:
         """Return whether the key is this grant's, and is not about to be deleted."""
-        return await transport.evaluate(scripts.HAS_VALUE, self.value) and self._is_open()
+        return await self.evaluate(transport, scripts.HAS_VALUE) and self._is_open()
+
+    async def evaluate(self, transport: Transport, script: str, *arguments: int) -> bool:
+        """Run a script that acts only if the key has this grant's value. Return whether it has."""
+        has_key = await transport.evaluate(script, self.value, *arguments)
+
+        if not has_key and uses_sentinel(transport.client):
+            # For some seconds after a failover, the client stays connected to the old primary. This
+            # call replaces its pooled connections, but only if the primary has changed.
+            with suppress(exceptions.RedisError):
+                await transport.resolve(transport.client.connection_pool.get_master_address())
+            has_key = await transport.evaluate(script, self.value, *arguments)
+
+        if has_key:
+            self._has_client_seen_key = True
+        return has_key
 
     def _is_open(self) -> bool:
         return not (self._is_releasing or self.hold.is_closed) and now() < self.hold.ends()
@@ -146,22 +172,19 @@ class Grant:
             return True
 
         was_owned = self._is_open()
-        is_brief = now() - self._granted_at < _BRIEF_HOLD_LIMIT and self.hold.is_live()
         try:
             # Ask first: if the agent cannot confirm its release, it retries in the background, and
-            # a missing key no longer shows whether the lock was lost. For a brief hold, where the
-            # round trip counts, the grant itself is recent enough to answer that.
-            if not is_brief:
-                was_owned = await self.is_owned(transport)
+            # a missing key no longer shows whether the lock was lost.
+            was_owned = await self.is_owned(transport)
+            was_open = self._is_open()
             self._is_releasing = True
             await transport.release(self.hold)
 
-            if self._is_release_confirmed():
-                return was_owned
-
-            is_deleted = await transport.evaluate(scripts.DELETE, self.value)
-            if is_brief and self.hold.state is LOST and self.hold.reason != "agent":
-                was_owned = was_owned and is_deleted
+            if not self._is_release_confirmed():
+                await transport.evaluate(scripts.DELETE, self.value)
+            elif not self._has_client_seen_key:
+                # The agent had the key, so the client has asked an old primary or another database.
+                was_owned = was_open
             return was_owned
         except BaseException:
             self._can_retry_release = was_owned
@@ -184,7 +207,7 @@ class Grant:
         # The key itself must last that long, since an outage stops the agent's renewals. They never
         # shorten it.
         script = scripts.SET_EXPIRY if replace else scripts.DELAY_EXPIRY
-        if not await transport.evaluate(script, self.value, math.ceil(duration * 1000)):
+        if not await self.evaluate(transport, script, math.ceil(duration * 1000)):
             return False
         return self._is_open() and await self._move_timeout(transport, duration, replace)
 

@@ -24,6 +24,17 @@ return redis.call('PEXPIRE', KEYS[1], string.format('%.0f', left_ms))"""
 
 KEY_IS_CHANGED = -1
 
+LOCATE = f"""\
+if KEYS[1] ~= ARGV[2] then return {KEY_IS_CHANGED} end
+if redis.call('GET', KEYS[1]) == ARGV[1] then return 1 end
+redis.pcall('SELECT', ARGV[3])
+return redis.call('GET', KEYS[1]) == ARGV[1] and {KEY_IS_CHANGED} or 0"""
+"""Returns 1 if the key has the value ARGV[1], or 0 if this server lacks that value.
+
+Returns `KEY_IS_CHANGED` if the client sent another key than ARGV[2], or if the value is in the
+database ARGV[3] and the client has selected another. A script's `SELECT` ends with the script.
+"""
+
 PROBE = f"""\
 if KEYS[1] ~= ARGV[1] then return {KEY_IS_CHANGED} end
 local exists = redis.call('EXISTS', KEYS[1])

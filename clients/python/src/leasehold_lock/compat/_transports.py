@@ -39,8 +39,8 @@ class Transport(ABC):
         """Return a connection to the agent."""
 
     @abstractmethod
-    async def wait(self, step: Step) -> None:
-        """Wait for one step of a flow."""
+    async def run(self, flow: Flow[T]) -> T:
+        """Run a flow, and return its result."""
 
     @abstractmethod
     async def release(self, hold: Hold) -> None:
@@ -49,6 +49,10 @@ class Transport(ABC):
     @abstractmethod
     async def resolve(self, result: Any) -> Any:
         """Return the reply to a command, given what the client's method has returned."""
+
+    async def wait(self, step: Step) -> None:
+        """Wait for one step of a flow."""
+        await self.run(_as_flow(step))
 
     async def evaluate(self, script: str, *arguments: bytes | int) -> bool:
         """Run a script that returns 1 or 0."""
@@ -71,8 +75,8 @@ class BlockingTransport(Transport):
         # One connection for all: many programs never release their locks, and let them expire.
         return pool.shared()
 
-    async def wait(self, step: Step) -> None:
-        run(_as_flow(step))
+    async def run(self, flow: Flow[T]) -> T:
+        return run(flow)
 
     async def release(self, hold: Hold) -> None:
         release(hold)
@@ -87,8 +91,8 @@ class AsyncTransport(Transport):
     def connect(self, pool: Pool) -> Connection:
         return pool.for_task()
 
-    async def wait(self, step: Step) -> None:
-        await run_async(_as_flow(step))
+    async def run(self, flow: Flow[T]) -> T:
+        return await run_async(flow)
 
     async def release(self, hold: Hold) -> None:
         await release_async(hold, hold.begin_release())

@@ -19,7 +19,7 @@ from .._options import seconds
 from .._protocol import Message, now
 from . import _grants as grants
 from . import _scripts as scripts
-from ._clients import options_of
+from ._clients import options_of, uses_sentinel
 from ._eligibility import Ineligible, has_stock_connections, is_stock
 from ._grants import LOCK_DELAY_MS, Grant
 from ._stores import store_of
@@ -40,6 +40,8 @@ _BYPASS_INTERVAL = 60.0
 
 _TEST_KEY_TTL_MS = 60_000
 
+_TEST_KEY_ROUNDS = 5
+
 _CHANGES_KEYS = "the client changes its keys, as a prefix does, or sends them to another database"
 
 _DENIAL_IN_SCRIPT = re.compile("ACL failure in script|executing the script can't run")
@@ -58,8 +60,18 @@ _RECONNECT_TIMEOUT = 5.0
 _RECONNECT_DELAY = 0.1
 """How many seconds pass between two attempts in that time."""
 
+_FAILOVER_TIMEOUT = 30.0
+"""How many seconds a client gets at most to leave an old primary. Sentinel forces it after 10."""
+
 _PROMPT_GRANT_LIMIT = 0.01
 """If a grant takes more seconds, its key's expiry may count from noticeably earlier."""
+
+
+class _OtherServer(Exception):
+    """The client has reached a server that lacks the agent's grant."""
+
+    def __init__(self, *, is_transient: bool) -> None:
+        self.is_transient = is_transient
 
 
 class Waiter:
@@ -82,6 +94,7 @@ class Waiter:
 
         self._deadline = now() + wait
         self._reconnect_deadline = now() + max(wait, _RECONNECT_TIMEOUT)
+        self._failover_deadline = self._reconnect_deadline
 
     async def acquire(self, sleep: float) -> bool:
         """Store a token in the lock. Return whether it was granted in time."""
@@ -107,11 +120,7 @@ class Waiter:
 
         # Some clients change the key of `SET`, but not that of a script.
         test = type(transport)(client, f"{transport.key.decode()}:{os.urandom(8).hex()}")
-        try:
-            await test.resolve(client.set(test.name, b"1", nx=True, px=_TEST_KEY_TTL_MS))
-        except exceptions.NoPermissionError:
-            raise Ineligible("the ACL denies a test key: end its key patterns with *") from None
-        if not await test.evaluate(scripts.DELETE, b"1"):
+        if not await _script_finds_written_key(test):
             await test.resolve(client.delete(test.name))
             raise Ineligible(_CHANGES_KEYS)
 
@@ -133,6 +142,9 @@ class Waiter:
                 await self._handle_denial(error)
             except Unavailable as error:
                 await self._wait_for_reconnect(error)
+                continue
+            except _OtherServer as error:
+                await self._wait_for_failover(error)
                 continue
 
             # A full Redis tells the agent that the lock is busy, where redis-py gets an error.
@@ -191,13 +203,15 @@ class Waiter:
                     await grant.discard(transport)
                     return await self._attempt()
 
+            if not has_key:
+                await self._discard_missing(grant)
+                return False
+
             is_answered = notice is None or notice.response is not None
             # As in redis-py, a tiny timeout may be over before `acquire` returns.
             has_time = self._max_hold < _MIN_TTL or hold.remaining() > 0
-            if not (has_key and is_answered and has_time):
-                was_in_store = await grant.discard(transport)
-                if was_in_store and not has_key:
-                    raise Ineligible(_CHANGES_KEYS)
+            if not (is_answered and has_time):
+                await grant.discard(transport)
                 return False
 
             hold.outlasts_lease = starts_short
@@ -206,6 +220,20 @@ class Waiter:
         except BaseException:
             acquisition.abandon()
             raise
+
+    async def _discard_missing(self, grant: Grant) -> None:
+        """Release a grant whose key the client does not find. Raise unless the key was lost."""
+        transport = self._transport
+        database = options_of(transport.client).get("db") or 0
+        result = await transport.run_script(scripts.LOCATE, grant.value, transport.key, database)
+        was_in_store = await grant.discard(transport)
+
+        # A missing key alone does not justify redis-py's lock: the client may still be connected to
+        # an old primary, where that lock would exclude no other process.
+        if result == scripts.KEY_IS_CHANGED:
+            raise Ineligible(_CHANGES_KEYS)
+        if was_in_store:
+            raise _OtherServer(is_transient=bool(result) or uses_sentinel(transport.client))
 
     def _request(self, name: str, ttl: float) -> Message:
         request = {"name": name, "ttl_ms": round(ttl * 1000), "lock_delay_ms": LOCK_DELAY_MS}
@@ -264,7 +292,9 @@ class Waiter:
 
         if result == scripts.KEY_IS_CHANGED:
             raise Ineligible(_CHANGES_KEYS)
-        if earlier and not result:
+
+        # An old primary also lacks the key, while its holder is still at work.
+        if earlier and not result and await earlier.is_deleted(self._transport):
             earlier.mark_deleted()
         return bool(result)
 
@@ -277,10 +307,24 @@ class Waiter:
 
         if starts_short or (has_timeout and not is_covered):
             expiry_ms = round((self._max_hold if has_timeout else _MAX_TTL) * 1000)
-            return await self._transport.evaluate(scripts.SET_EXPIRY, grant.value, expiry_ms)
+            return await grant.evaluate(self._transport, scripts.SET_EXPIRY, expiry_ms)
 
         # A prefix or a server may depend on the name or the caller, so each grant is checked.
-        return self._is_stock or await self._transport.evaluate(scripts.HAS_VALUE, grant.value)
+        return self._is_stock or await grant.evaluate(self._transport, scripts.HAS_VALUE)
+
+    async def _wait_for_failover(self, error: _OtherServer) -> None:
+        """Raise an error of redis-py, unless the client may soon reach the agent's server."""
+        self._failover_deadline = min(self._failover_deadline, now() + _FAILOVER_TIMEOUT)
+        if error.is_transient and now() < self._failover_deadline:
+            await self._transport.wait(_RECONNECT_DELAY)
+            return
+
+        # Closing the client's connections here would silently undo a `select()`.
+        raise exceptions.ConnectionError(
+            "the client and Leasehold's agent reach different Redis servers: after a failover, "
+            "close the old primary's connections; if the client routes keys to servers itself, "
+            "pass lock_class=redis.lock.Lock or its counterpart for asyncio"
+        ) from None
 
     async def _wait_for_reconnect(self, error: Unavailable) -> None:
         """Raise an error of redis-py, unless the agent may only be slower than the client."""
@@ -298,6 +342,22 @@ class Waiter:
         if not self._pool.has_seen_store and not has_stock_connections(self._transport.client):
             self._store.bypass(f"the agent cannot connect: {error}", math.inf)
         raise exceptions.ConnectionError(str(error)) from error
+
+
+async def _script_finds_written_key(test: Transport) -> bool:
+    """Write a test key with `SET`. Return whether a script could delete it."""
+    # After a failover, a pool may have connections to two servers, so one miss proves nothing. The
+    # rounds differ in length, since a pool may hand out its connections in turn.
+    for reads in range(1, _TEST_KEY_ROUNDS + 1):
+        try:
+            await test.resolve(test.client.set(test.name, b"1", nx=True, px=_TEST_KEY_TTL_MS))
+        except exceptions.NoPermissionError:
+            raise Ineligible("the ACL denies a test key: end its key patterns with *") from None
+
+        for _ in range(reads):
+            if await test.evaluate(scripts.DELETE, b"1"):
+                return True
+    return False
 
 
 def _is_unsupported(call: Call) -> bool:

@@ -1,0 +1,259 @@
+"""The locks for redis-py, while the client is still connected to an old primary."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from queue import Queue
+from typing import Any
+
+import pytest
+import redis
+import redis.asyncio
+from kombu.transport.redis import PrefixedStrictRedis
+from redis.sentinel import MasterNotFoundError
+
+from conftest import LIMIT
+from drop_in import STYLES, Application, Server
+from failovers import Proxy, Sentinel, sentinel_server
+from leasehold_lock.compat import _scripts, _waiter
+from leasehold_lock.compat.redis import Lock
+
+pytestmark = pytest.mark.filterwarnings("ignore:.*uses redis-py's own lock:RuntimeWarning")
+
+
+@pytest.fixture
+def old(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    with Server(tmp_path_factory.mktemp("old")) as server:
+        yield server
+
+
+@pytest.fixture
+def new(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    with Server(tmp_path_factory.mktemp("new")) as server:
+        yield server
+
+
+@pytest.fixture
+def proxy(old: Server) -> Iterator[Proxy]:
+    with Proxy(old.port) as proxy:
+        yield proxy
+
+
+@pytest.fixture
+def sentinel(old: Server, tmp_path: Path) -> Iterator[Sentinel]:
+    with sentinel_server(tmp_path, old.port) as sentinel:
+        yield sentinel
+
+
+@pytest.fixture(params=STYLES)
+def proxied(request: pytest.FixtureRequest, proxy: Proxy) -> Iterator[Application]:
+    with Application(request.param, proxy.port) as app:
+        fill_pool(app)
+        yield app
+
+
+@pytest.fixture(params=STYLES)
+def app(request: pytest.FixtureRequest, sentinel: Sentinel) -> Iterator[Application]:
+    module: Any = redis.asyncio if request.param == "async" else redis
+    manager = module.Sentinel([("127.0.0.1", sentinel.port)])
+
+    with Application(request.param, sentinel.port) as app:
+        app.client = manager.master_for("main", retry=app.client.get_retry())
+        fill_pool(app)
+        yield app
+        app.call(manager.sentinels[0].connection_pool.disconnect)
+
+
+@pytest.fixture
+def unchecked_grants(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With a timeout of 30 s, `acquire` does not use the client, even on a slow machine."""
+    monkeypatch.setattr(_waiter, "_PROMPT_GRANT_LIMIT", math.inf)
+
+
+def fill_pool(app: Application) -> None:
+    pool = app.client.connection_pool
+    for connection in [app.call(pool.get_connection) for _ in range(4)]:
+        app.call(pool.release, connection)
+
+
+def pin_connection(app: Application) -> None:
+    """Replace the client by one with a single connection."""
+    app.client = app.call(app.client.client)
+    app.call(app.client.ping)
+
+
+def move_agent(old: Server) -> None:
+    for client in old.admin.client_list():
+        if client["name"].startswith("leasehold"):
+            old.admin.client_kill_filter(_id=client["id"])
+
+
+@pytest.mark.parametrize("is_first_lock", [True, False])
+def test_a_lock_follows_sentinel(
+    app: Application, sentinel: Sentinel, old: Server, new: Server, is_first_lock: bool
+) -> None:
+    lock = app.lock("a", timeout=600, thread_local=False)
+    if not is_first_lock:
+        assert app.call(lock.acquire)
+        app.call(lock.release)
+    sentinel.switch(new.port)
+    move_agent(old)
+
+    assert app.call(lock.acquire, blocking=False)
+
+    assert lock.fence
+    assert new.admin.ttl("a") > 300
+    assert not old.admin.exists("a")
+    app.call(lock.release)
+
+
+@pytest.mark.usefixtures("unchecked_grants")
+def test_an_extension_follows_sentinel(app: Application, sentinel: Sentinel, new: Server) -> None:
+    sentinel.switch(new.port)
+    lock = app.lock("a", timeout=30)
+    assert app.call(lock.acquire)
+
+    assert app.call(lock.extend, 600)
+
+    assert new.admin.ttl("a") > 300
+    app.call(lock.release)
+
+
+def test_the_old_primary_may_reject_writes(
+    app: Application, sentinel: Sentinel, old: Server, new: Server
+) -> None:
+    sentinel.switch(new.port)
+    old.admin.config_set("min-replicas-to-write", 1)
+    lock = app.lock("a")
+
+    assert app.call(lock.acquire, blocking=False)
+
+    assert new.admin.exists("a")
+    app.call(lock.release)
+
+
+def test_a_lock_waits_until_the_client_finds_the_primary(
+    app: Application, sentinel: Sentinel, new: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail_once(name: str) -> None:
+        monkeypatch.undo()
+        raise MasterNotFoundError(name)
+
+    monkeypatch.setattr(app.client.connection_pool.sentinel_manager, "discover_master", fail_once)
+    sentinel.switch(new.port)
+    lock = app.lock("a")
+
+    assert app.call(lock.acquire)
+
+    assert new.admin.exists("a")
+    app.call(lock.release)
+
+
+def test_a_single_connection_fails_until_it_reconnects(
+    app: Application, sentinel: Sentinel, old: Server, new: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_waiter, "_FAILOVER_TIMEOUT", 0.2, raising=False)
+    pin_connection(app)
+    sentinel.switch(new.port)
+    lock = app.lock("a")
+
+    with pytest.raises(redis.ConnectionError, match="different Redis servers"):
+        app.call(lock.acquire)
+    assert not old.admin.exists("a")
+
+    app.call(app.client.connection.disconnect)
+    app.call(app.client.connection.connect)
+    assert app.call(lock.acquire)
+    assert new.admin.exists("a")
+    app.call(lock.release)
+
+
+def test_a_client_of_sentinel_keeps_its_database(app: Application) -> None:
+    app.call(app.client.select, 1)
+    lock = app.lock("a")
+
+    assert app.call(lock.acquire, blocking=False)
+
+    assert app.call(app.client.client_info)["db"] == 1
+    assert app.call(app.client.exists, "a")
+    app.call(lock.release)
+
+
+@pytest.mark.parametrize("rules", ["~* &* +@all", "~celery:* +@scripting +set +get +del"])
+def test_a_client_of_sentinel_keeps_its_prefix(sentinel: Sentinel, old: Server, rules: str) -> None:
+    old.admin.execute_command("ACL SETUSER", "app", "on", ">secret", *rules.split())
+    manager: Any = redis.Sentinel([("127.0.0.1", sentinel.port)])
+    client = manager.master_for("main", PrefixedStrictRedis, username="app", password="secret")
+    client.global_keyprefix = "celery:"
+
+    with manager.sentinels[0], client, Lock(client, "a", blocking=False):
+        assert old.admin.keys() == [b"celery:a"]
+
+
+@pytest.mark.parametrize("case", ["first lock", "later lock", "single connection", "no SELECT"])
+def test_a_switch_fails_until_the_client_reconnects(
+    proxied: Application, proxy: Proxy, old: Server, new: Server, case: str
+) -> None:
+    if case == "single connection":
+        pin_connection(proxied)
+    if case == "no SELECT":
+        old.admin.execute_command("ACL SETUSER", "default", "-select")
+    lock = proxied.lock("a", thread_local=False, blocking_timeout=LIMIT)
+    if case == "later lock":
+        assert proxied.call(lock.acquire)
+        proxied.call(lock.release)
+    proxy.target = new.port
+    move_agent(old)
+
+    with pytest.raises(redis.ConnectionError, match="different Redis servers"):
+        proxied.call(lock.acquire)
+    assert not old.admin.exists("a")
+
+    old.admin.client_kill_filter(_type="normal", skipme=True)
+    assert proxied.call(lock.acquire)
+    assert lock.fence
+    proxied.call(lock.release)
+
+
+@pytest.mark.usefixtures("unchecked_grants")
+def test_a_waiter_on_the_old_primary_ends_no_hold(
+    proxied: Application, proxy: Proxy, new: Server
+) -> None:
+    proxy.target = new.port
+    holder = proxied.lock("a", timeout=30, thread_local=False)
+    assert proxied.call(holder.acquire)
+
+    assert not proxied.call(proxied.lock("a", timeout=30).acquire, blocking_timeout=0.6)
+
+    assert new.admin.get("a") == holder.local.token
+    proxied.call(holder.release)
+    assert not new.admin.exists("a")
+
+
+def test_a_pool_with_two_servers_is_no_prefix(proxy: Proxy, old: Server, new: Server) -> None:
+    class Tracing(redis.Redis):
+        def set(self, *arguments: Any, **options: Any) -> Any:
+            return super().set(*arguments, **options)
+
+    # Like a busy pool, this one alternates between its connections.
+    kind: Any = redis.BlockingConnectionPool
+    pool = kind(2, queue_class=Queue, host="127.0.0.1", port=proxy.port)
+
+    with Tracing.from_pool(pool) as client:
+        client.ping()
+        proxy.target = new.port
+        # The client would load a script through one connection, and run it through the other.
+        for server in (old, new):
+            for name, script in vars(_scripts).items():
+                if name.isupper() and isinstance(script, str):
+                    server.admin.script_load(script)
+
+        lock = Lock(client, "a")
+        with suppress(redis.ConnectionError):
+            assert lock.acquire(blocking=False)
+            assert lock.fence
+
+    assert not old.admin.exists("a")
