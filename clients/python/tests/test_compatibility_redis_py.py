@@ -7,11 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from pathlib import Path
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 import redis
 import redis.asyncio
+from kombu.transport.redis import PrefixedStrictRedis
 from redis.exceptions import LockNotOwnedError
 
 from compatibility import HOUR
@@ -76,6 +79,34 @@ def test_the_lock_for_redis_asyncio(url: str, name: str) -> None:
             assert not await lock.locked()
 
     asyncio.run(main())
+
+
+@pytest.mark.filterwarnings("ignore:.*uses redis-py's own lock:RuntimeWarning")
+def test_other_clients_get_the_lock_of_redis_py(url: str, name: str) -> None:
+    kind: Any = PrefixedStrictRedis
+    with redis.Redis.from_url(url) as plain, plain.client() as selecting:
+        prefixing = kind(connection_pool=plain.connection_pool, global_keyprefix="celery:")
+        selecting.select(1)
+
+        for client in (prefixing, selecting):
+            lock = RedisLock(client, name, timeout=HOUR)
+            with lock:
+                assert lock.fence is None
+                assert not client.lock(name).acquire(blocking=False)
+
+        pipeline = plain.pipeline()
+        for client in (pipeline, MagicMock()):
+            lock = RedisLock(client, name)
+            with lock:
+                assert lock.fence is None
+        assert pipeline.execute() == [True, 1]
+
+
+def test_a_tls_file_may_be_a_path() -> None:
+    path: Any = Path("ca.pem")
+
+    with redis.Redis("127.0.0.1", ssl=True, ssl_ca_certs=path) as client:
+        assert "&ca=ca.pem" in url_of(client)
 
 
 def test_install_makes_our_lock_the_default(start: Start, url: str) -> None:
