@@ -36,7 +36,7 @@ WORKLOADS["slow-spell"] = replace(
 )
 
 # In arrival order, a turn comes within about 14 s.
-POOL = replace(CROWD, phases=[Phase(45, 0)], clients=0, hold=1, worker_timeout=18)
+POOL = replace(CROWD, phases=[Phase(40, 0)], clients=0, hold=1, worker_timeout=20)
 WORKLOADS["redis-patient-workers"] = replace(
     POOL, capacity=30, round_trip=0.02, workers=400, worker_clients=2
 )

@@ -43,5 +43,4 @@ def simulate(workload: Workload, calls: list[Call]) -> Outcome:
             released_at = now + workload.hold_time(call, now) + workload.round_trip
             heappush(events, (released_at, "release", index))
 
-    outcome.count_workers(calls)
     return outcome

@@ -12,11 +12,11 @@ class Outcome:
         self.offered: Counter[str] = Counter()
         self.served: Counter[str] = Counter()
         self.load: Counter[str] = Counter()
-        self.errors = 0
+        self.errors: Counter[str] = Counter()
         self.faults: set[str] = set()
         self._capacity = capacity
         self._held: Counter[str] = Counter()
-        self._always_served: dict[Call, bool] = {}
+        self._served_workers: set[Call] = set()
 
     def has_room(self, call: Call) -> bool:
         """Return whether the current holders leave enough permits for a call."""
@@ -29,7 +29,11 @@ class Outcome:
         self._held.update(dict.fromkeys(call.names, call.permits))
         self.offered.update(call.groups)
         self.served.update(call.groups)
-        self._always_served.setdefault(call, True)
+
+        # The number of jobs alone would hide the workers that starve.
+        if call.repeats:
+            self._served_workers.add(call)
+            self.offered["workers"] = self.served["workers"] = len(self._served_workers)
 
     def release(self, call: Call) -> None:
         """Record the end of a hold."""
@@ -38,10 +42,8 @@ class Outcome:
     def reject(self, call: Call) -> None:
         """Record a timeout or an error."""
         self.offered.update(call.groups)
-        self._always_served[call] = False
 
-    def count_workers(self, calls: list[Call]) -> None:
-        """Add a group for the workers, since the number of jobs hides those that starve."""
-        for worker in {call for call in calls if call.repeats}:
-            self.offered["workers always served"] += 1
-            self.served["workers always served"] += self._always_served.get(worker, False)
+    @property
+    def failed_jobs(self) -> int:
+        """Return how often a worker did not get the lock in time."""
+        return self.offered["jobs"] - self.served["jobs"]

@@ -33,7 +33,6 @@ class Replay:
             self._outcome.faults.add("no response")
         except Failed as error:
             self._outcome.faults.add(str(error))
-        self._outcome.count_workers(calls)
         return self._outcome
 
     async def _run(self, program: str, url: str, calls: list[Call]) -> None:
@@ -83,7 +82,8 @@ class Replay:
         expect("id" in response, f"broken agent: {response.get('message')}")
         if "token" not in response:
             self._outcome.reject(call)
-            self._outcome.errors += "busy" not in response
+            if "busy" not in response:
+                self._outcome.errors[response["error"]] += 1
             return
 
         # The recorded hold lies within the real one, so a stall cannot fake an overlap.

@@ -14,11 +14,14 @@ def print_round(title: str, outcomes: Round) -> None:
     for group, offered in sorted(outcomes[IDEAL].offered.items()):
         shares = [f"{each.served[group] / offered:.0%}" for each in outcomes.values()]
         _print_row(f"  {group}, of {offered}", shares)
+    if outcomes[IDEAL].offered["jobs"]:
+        _print_row("  jobs that timed out", [str(each.failed_jobs) for each in outcomes.values()])
     for unit in MAX_LOAD:
         _print_row(f"  {unit}", [str(each.load[unit] or "-") for each in outcomes.values()])
     for contender, outcome in outcomes.items():
-        if outcome.errors or outcome.faults:
-            print(f"  {contender}: {outcome.errors} errors", *sorted(outcome.faults), sep=", ")
+        errors = [f"{count} x error {kind}" for kind, count in outcome.errors.items()]
+        for problem in [*sorted(outcome.faults), *errors]:
+            print(f"  {contender}: {problem}")
 
 
 def print_summary(results: dict[str, list[Round]]) -> None:

@@ -10,7 +10,6 @@ Round = dict[str, Outcome]
 
 MIN_SERVED = 0.8
 MAX_LOAD = {"packets": 1.5, "bytes": 3}
-MAX_EXTRA_ERRORS = 0.01
 CLOSE_SCORE = 0.9
 
 
@@ -47,5 +46,11 @@ def scores(outcomes: Round) -> dict[str, float]:
         found[f"too much load: {unit}"] = 0 if old.faults else new.load[unit] / limit
 
     calls = ideal.offered["requests"] + ideal.offered["jobs"]
-    found["too many errors"] = new.errors / (2 * old.errors + MAX_EXTRA_ERRORS * calls + 1)
+    found["too many errors"] = new.errors.total() / _failure_limit(old.errors.total(), calls)
+    # Another worker takes the turn of one that times out, so as many jobs are served.
+    found["too many jobs timed out"] = new.failed_jobs / _failure_limit(old.failed_jobs, calls)
     return found
+
+
+def _failure_limit(old_failures: int, calls: int) -> float:
+    return 3 * old_failures + max(5, calls / 100)

@@ -64,7 +64,8 @@ def test_hung_agent_is_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
 def test_rejected_request_is_not_served(tmp_path: Path, field: str, errors: int) -> None:
     outcome = replay(tmp_path, f"response = dict(id=number, {field})")
 
-    assert (outcome.offered, outcome.served, outcome.errors) == ({"requests": 1}, {}, errors)
+    assert (outcome.offered, outcome.served) == ({"requests": 1}, {})
+    assert outcome.errors.total() == errors
 
 
 def test_link_delays_and_counts() -> None:

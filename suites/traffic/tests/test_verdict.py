@@ -63,9 +63,18 @@ def test_load_limit_grows_with_the_grants(unit: str, served: int, limit: int) ->
 def test_errors_fail_unless_the_last_release_has_them() -> None:
     outcomes = round_of()
 
-    outcomes[NEW].errors = 20
+    outcomes[NEW].errors["unavailable"] = 20
     assert failures([outcomes]) == ["too many errors"]
-    outcomes[OLD].errors = 20
+    outcomes[OLD].errors["unavailable"] = 20
+    assert failures([outcomes]) == []
+
+
+def test_job_timeouts_fail_unless_the_last_release_has_them() -> None:
+    outcomes = round_of()
+
+    outcomes[NEW].offered["jobs"] = 22
+    assert failures([outcomes]) == ["too many jobs timed out"]
+    outcomes[OLD].offered["jobs"] = 15
     assert failures([outcomes]) == []
 
 

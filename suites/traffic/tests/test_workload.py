@@ -46,8 +46,11 @@ def test_backlog_is_served_after_a_slow_spell() -> None:
     assert simulate(recovering, calls).served == {"requests": 10}
 
 
-@pytest.mark.parametrize(("timeout", "workers"), [(None, 2), (0.7, 1)])
-def test_worker_with_one_timeout_does_not_count(timeout: float | None, workers: int) -> None:
+@pytest.mark.parametrize(("timeout", "failed"), [(None, 0), (0.7, 5)])
+def test_workers_repeat_their_jobs(timeout: float | None, failed: int) -> None:
     calls = [Call(0, 0, ["a"], 1, each, ["jobs"], repeats=True) for each in (None, timeout)]
 
-    assert simulate(MUTEX, calls).served == {"jobs": 10, "workers always served": workers}
+    outcome = simulate(MUTEX, calls)
+
+    assert outcome.served == {"jobs": 10, "workers": 2}
+    assert outcome.failed_jobs == failed
