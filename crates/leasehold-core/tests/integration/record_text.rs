@@ -1,6 +1,6 @@
 //! Encoding and parsing a record after each request does not change its behaviour.
 
-use leasehold_core::table::{ClaimRequest, Record, RecordRequest, TextError, Tokens};
+use leasehold_core::table::{ClaimRequest, HoldState, Record, RecordRequest, TextError, Tokens};
 use leasehold_core::{
     ClaimId, ClaimOptions, ClaimReply, Instant, LeaseTerms, Operation, PermitRequest, ReleaseMode,
     ReqNo, Token,
@@ -319,4 +319,40 @@ fn record_of_newer_format_is_rejected() {
     assert_eq!(read("2 1\n"), Err(TextError::Newer { format: 2 }));
     assert_eq!(read("{}"), Err(TextError::Malformed));
     assert_eq!(read(""), Ok(Record::default()));
+}
+
+/// A store's edits treat every hold as live, so they could renew a revoked one or end a cooldown.
+#[test]
+fn record_is_editable_only_while_all_holds_are_live() {
+    let now = Instant::from_nanos(0);
+    let keep = Duration::from_millis(90);
+    let release = |mode| Step::Release { claim: 2, mode };
+    let renew = |detached| Step::Renew {
+        claim: 2,
+        permits: 1,
+        detached,
+        tokens: 0,
+    };
+
+    for (step, state) in [
+        (renew(false), HoldState::Live),
+        (renew(true), HoldState::Detached),
+        (release(ReleaseMode::Own { keep }), HoldState::Cooldown),
+        (release(ReleaseMode::Revoke), HoldState::Revoked),
+    ] {
+        let mut record = Record::default();
+        let mut tokens = Tokens::after(0);
+        for claim in [1, 2] {
+            record.claim(now, &claim_request(claim, 1, false, 600), &mut tokens);
+        }
+
+        apply_step(&mut record, now, &step, &mut tokens);
+
+        assert_eq!(record.holds[1].state(), state);
+        assert_eq!(
+            record.is_editable(now),
+            state == HoldState::Live,
+            "{state:?}"
+        );
+    }
 }
