@@ -211,8 +211,14 @@ impl Database {
             self.blocked_until = self.blocked_until.max(self.pending.unlocked_at(&name));
         }
 
+        // An empty create only waits for the row's earlier writes, and the client then reads them.
+        let is_barrier = matches!(&statement, Statement::Create { text, .. } if text.is_empty());
+
         let row = self.execute_on_latest_row(statement);
         if row.outcome == RowOutcome::Unchanged {
+            if is_barrier {
+                return row;
+            }
             return Row {
                 outcome: RowOutcome::Unchanged,
                 ..snapshot

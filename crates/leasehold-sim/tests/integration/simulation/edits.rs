@@ -1,7 +1,7 @@
 //! Edits of shared locks take one round trip, survive faults, and starve no swap.
 
 use super::workloads::{ROUND_TRIP, START, WORK, Workload, stores};
-use crate::support::{MS, SECOND, run_checked};
+use crate::support::{MS, SECOND, non_blocking, run_checked};
 use leasehold_sim::{
     Fault, FaultKind, History, Host, Job, JobEnd, LockKind, OperatorAction, Scenario,
     run_overloaded,
@@ -62,6 +62,60 @@ fn writer_waits_only_for_the_readers_ahead_of_it() {
             .iter()
             .filter(|reader| reader.started > Some(queued));
         assert!(later.map(|reader| reader.granted()).min().unwrap() > writer.released);
+    }
+}
+
+/// An edit cannot change the permits of a line, so this renewal needs a swap.
+#[test]
+fn downgrade_admits_a_waiting_reader() {
+    for mut scenario in stores() {
+        let writer = Job::new(LockKind::Downgrade, START, SECOND * 2);
+        scenario.add_host(Host::default(), [writer]);
+        let reader = Job::new(LockKind::Read, RUSH, WORK);
+
+        let attempts = run_with(scenario, Host::default(), reader).attempts;
+
+        assert!(attempts[1].granted().unwrap() < attempts[0].released.unwrap());
+    }
+}
+
+/// A rejected edit returns the last committed record, in which a release would not find its claim.
+#[test]
+fn release_removes_a_claim_that_is_still_being_committed() {
+    let [_, mut scenario, _] = stores();
+    scenario.commit_latency = MS * 100;
+    scenario.isolates_commits = true;
+
+    // An old reader keeps the record closed to edits.
+    let old = Host {
+        is_old_version: true,
+        ..Host::default()
+    };
+    scenario.add_host(old, [Job::new(LockKind::Read, START / 2, SECOND * 2)]);
+    // This acquire is cancelled before it can repeat its request.
+    let cancelled = Job {
+        timeout: Some(ROUND_TRIP * 2),
+        cancels: true,
+        ..Job::new(LockKind::Read, START, WORK)
+    };
+    scenario.add_host(Host::default(), [cancelled]);
+    let writer = non_blocking(LockKind::Write, SECOND * 20);
+
+    // Only some seeds report the lost reply before the commit has ended.
+    for seed in 0..8 {
+        scenario.seed = seed;
+        scenario.faults.clear();
+        let started = run_overloaded(&scenario).attempts[1].started.unwrap();
+        // The claim's first statement finds the reader, and its second one writes.
+        scenario.faults.push(Fault {
+            host: Some(1),
+            is_certain: true,
+            ..Fault::new(FaultKind::LoseReplies, started + ROUND_TRIP, ROUND_TRIP)
+        });
+
+        let attempts = run_with(scenario.clone(), Host::default(), writer).attempts;
+
+        assert!(attempts[2].granted().is_some(), "seed {seed}");
     }
 }
 

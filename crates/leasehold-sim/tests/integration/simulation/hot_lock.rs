@@ -360,3 +360,23 @@ fn polled_grant_is_stored_with_its_full_lease() {
 
     assert!(attempts.iter().all(|attempt| attempt.granted().is_some()));
 }
+
+/// The waiter counts its lease from after the pause, but has read the store's time before it. It is
+/// the only waiter, since another one's write would make it read again.
+#[test]
+fn pause_during_a_poll_does_not_shorten_the_stored_lease() {
+    let mut scenario = polled_sale(2, SHORT_WORK);
+    scenario.jobs[1].options.ttl = SECOND * 5;
+    let granted = grant_time(&scenario, 1);
+
+    // After the shorter pause, the record is still recent enough to save a read.
+    for pause in [MS * 200, MS * 1100] {
+        for step in 1..=6 {
+            let from = granted - ROUND_TRIP / 2 * step;
+            let mut scenario = with_fault(scenario.clone(), 1, FaultKind::Pause, from);
+            scenario.faults[0].until = from + pause;
+
+            assert!(run_checked(&scenario).attempts[1].granted().is_some());
+        }
+    }
+}
