@@ -36,6 +36,8 @@ use Workload::*;
 
 /// The holds per second that 4 and 32 clients must reach: on Redis, on a database that notifies its
 /// waiters, and on one that they poll.
+///
+/// The overloaded semaphore has room for 50. With polling, it reaches 30 and 28.
 #[rustfmt::skip]
 const FLOORS: [(Workload, [[u32; 2]; 3]); 7] = [
     (HotMutex,            [[ 38,  38], [ 32,  32], [ 26,  26]]),
@@ -43,7 +45,7 @@ const FLOORS: [(Workload, [[u32; 2]; 3]); 7] = [
     (ReadersAndWriters,   [[ 95, 210], [ 95, 220], [ 75,  55]]),
     (FullSemaphore,       [[ 62, 460], [ 62, 490], [ 45,  75]]),
     (NonBlockingPermits,  [[125, 800], [125, 920], [125, 920]]),
-    (OverloadedSemaphore, [[ 35,  35], [ 35,  35], [ 22,   5]]),
+    (OverloadedSemaphore, [[ 35,  35], [ 35,  35], [ 22,  20]]),
     (OverlappingSets,     [[ 34,  36], [ 28,  29], [ 25,  27]]),
 ];
 
