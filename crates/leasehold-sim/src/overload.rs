@@ -21,6 +21,10 @@ const LONG_HOLD: Duration = Duration::from_secs(45);
 /// The manual promises a rate under timeouts only if each client can write once in this time.
 const WRITE_ROUND_LIMIT: Duration = Duration::from_millis(500);
 
+/// The share of its rate that a lock keeps with more clients than that. The crowd of seed 15 keeps
+/// 0.12, and 8 of its 60 clients starve.
+const MIN_CROWD_SHARE: f64 = 0.08;
+
 /// How many clients show the arrival order.
 const ORDERED_CLIENTS: u32 = 5;
 
@@ -66,10 +70,16 @@ pub struct OverloadFigures {
     pub losses: usize,
     /// How many clients got no grant after the warm-up.
     pub starved_clients: u32,
-    /// True if waiters were served in arrival order after the overload.
+    /// True if all calls after the overload were served, in arrival order.
     pub regains_order: bool,
     /// The requests of all clients.
     pub requests: u64,
+}
+
+/// What a run must reach, unless a long hold blocks the lock.
+struct Limits {
+    min_rate: f64,
+    max_starved_clients: u32,
 }
 
 impl Overload {
@@ -115,42 +125,78 @@ impl Overload {
     }
 
     /// Runs the workload with and without its timeouts, and returns the promises that it breaks.
+    ///
+    /// # Panics
+    /// If a run violates a safety guarantee.
     pub fn check(self) -> Vec<String> {
-        let patient = self.run(None);
-        let impatient = self.run(Some(self.timeout));
+        self.check_with(|_| {})
+    }
+
+    /// Like [`Overload::check`], but a negative control first adds a defect to both scenarios.
+    pub fn check_with(self, add_defect: impl Fn(&mut Scenario)) -> Vec<String> {
+        let [patient, impatient] = [None, Some(self.timeout)].map(|timeout| {
+            let mut scenario = self.scenario(timeout);
+            add_defect(&mut scenario);
+            self.run(&scenario)
+        });
+        println!("{self:?}\n  patient: {patient:?}\n  impatient: {impatient:?}");
 
         let mut broken = Vec::new();
-        let is_crowded = self.write_time() * self.clients > WRITE_ROUND_LIMIT;
-        for (callers, figures, may_idle) in [
-            ("patient", patient, self.has_long_hold),
-            ("impatient", impatient, self.has_long_hold || is_crowded),
+        for (callers, figures, limits) in [
+            ("patient", patient, self.patient_limits()),
+            ("impatient", impatient, self.impatient_limits(patient.rate)),
         ] {
+            let is_fair = figures.starved_clients <= limits.max_starved_clients;
+            let is_busy = figures.rate >= limits.min_rate;
             let promises = [
                 (figures.losses == 0, "a holder lost its lock"),
                 (figures.errors <= 0.01, "too many errors"),
-                (may_idle || figures.starved_clients == 0, "a client starved"),
-                (
-                    may_idle || figures.rate >= patient.rate / 2.0,
-                    "the lock is idle",
-                ),
+                (self.has_long_hold || is_fair, "a client starved"),
+                (self.has_long_hold || is_busy, "the lock is idle"),
                 (figures.regains_order, "the arrival order is not back"),
             ];
             for (is_kept, problem) in promises {
                 if !is_kept {
-                    broken.push(format!("{problem} with {callers} callers: {figures:?}"));
+                    broken.push(format!("{problem} with {callers} callers"));
                 }
             }
         }
         broken
     }
 
-    /// Runs the workload with this timeout.
-    ///
-    /// # Panics
-    /// If the run violates a safety guarantee.
-    pub fn run(self, timeout: Option<Duration>) -> OverloadFigures {
-        let scenario = self.scenario(timeout);
-        let history = run_overloaded(&scenario);
+    /// True if there are too many clients for the manual's promise of half of the rate.
+    pub fn is_crowded(self) -> bool {
+        self.write_time() * self.clients > WRITE_ROUND_LIMIT
+    }
+
+    fn patient_limits(self) -> Limits {
+        Limits {
+            min_rate: self.nominal_rate() / 2.0,
+            max_starved_clients: 0,
+        }
+    }
+
+    fn impatient_limits(self, patient_rate: f64) -> Limits {
+        if self.is_crowded() {
+            return Limits {
+                min_rate: patient_rate * MIN_CROWD_SHARE,
+                max_starved_clients: self.clients / 3,
+            };
+        }
+        Limits {
+            min_rate: patient_rate / 2.0,
+            max_starved_clients: 0,
+        }
+    }
+
+    /// The holds per second of one holder at a time. Where the writes of several holders conflict,
+    /// as on etcd, a semaphore can be that slow too.
+    fn nominal_rate(self) -> f64 {
+        1.0 / self.turn().as_secs_f64()
+    }
+
+    fn run(self, scenario: &Scenario) -> OverloadFigures {
+        let history = run_overloaded(scenario);
         assert_eq!(history.violations, [], "{self:?}");
 
         let calls: Vec<&Attempt> = history
@@ -169,17 +215,19 @@ impl Overload {
             .filter(|call| call.granted().is_some_and(|at| measured.contains(&at)))
             .map(|call| call.job.host)
             .collect();
-        let later_grants = calls
+        let later_grants: Vec<Duration> = calls
             .iter()
             .filter(|call| call.job.start > self.end())
-            .filter_map(|call| call.granted());
+            .filter_map(|call| call.granted())
+            .collect();
 
         OverloadFigures {
             rate: winners.len() as f64 / (measured.end - measured.start).as_secs_f64(),
             errors: errors as f64 / calls.len() as f64,
             losses: count(|call| call.loss.is_some()),
             starved_clients: self.clients - BTreeSet::from_iter(winners).len() as u32,
-            regains_order: later_grants.is_sorted(),
+            regains_order: later_grants.len() == ORDERED_CLIENTS as usize
+                && later_grants.is_sorted(),
             requests: history.requests.iter().sum(),
         }
     }
@@ -203,9 +251,7 @@ impl Overload {
             let hold = Job::new(self.exclusive_kind(), Duration::ZERO, LONG_HOLD);
             scenario.add_host(Host::default(), [hold]);
         }
-        if timeout.is_some() {
-            scenario.jobs.extend(self.ordered_calls());
-        }
+        scenario.jobs.extend(self.ordered_calls(timeout));
         scenario
     }
 
@@ -237,19 +283,28 @@ impl Overload {
     }
 
     /// The first of these calls holds the lock until the others have arrived.
-    fn ordered_calls(self) -> impl Iterator<Item = Job> {
+    fn ordered_calls(self, timeout: Option<Duration>) -> impl Iterator<Item = Job> {
         let spacing = self.write_time() * 3;
+        let mut first_start = self.end() + RECOVERY_LIMIT;
+        if timeout.is_none() {
+            // Each patient worker still waits for its last turn.
+            first_start += self.turn() * 2 * self.clients * self.workers;
+        }
+
+        // The calls need time for their hand-offs. But above 1.5 times the workers' timeout, a client
+        // would queue them even during an overload.
+        let timeout = timeout.map(|timeout| timeout.mul_f64(1.45));
 
         (0..ORDERED_CLIENTS).map(move |client| {
-            let start = self.end() + RECOVERY_LIMIT + spacing * client;
+            let start = first_start + spacing * client;
             let work = if client == 0 {
-                spacing * ORDERED_CLIENTS
+                spacing * (ORDERED_CLIENTS - 1) + self.write_time()
             } else {
                 Duration::ZERO
             };
             Job {
                 host: client as usize,
-                timeout: Some(self.timeout),
+                timeout,
                 cancels: self.cancels,
                 ..Job::new(self.exclusive_kind(), start, work)
             }
@@ -261,8 +316,12 @@ impl Overload {
         if self.has_long_hold {
             return LONG_HOLD;
         }
-        let turn = self.work + self.write_time() * 3;
-        START + WARM_UP + (turn * 15 * self.clients).max(Duration::from_secs(40))
+        START + WARM_UP + (self.turn() * 15 * self.clients).max(Duration::from_secs(40))
+    }
+
+    /// A hold, and three writes: to join the queue, to confirm the grant and to release.
+    fn turn(self) -> Duration {
+        self.work + self.write_time() * 3
     }
 
     fn write_time(self) -> Duration {
