@@ -134,6 +134,23 @@ def test_a_selected_database_admits_one_holder(style: str, server: Server) -> No
         assert app.call(app.client.client_info)["db"] == 1
 
 
+@pytest.mark.parametrize("style", STYLES)
+def test_a_client_that_shards_its_keys_admits_one_holder(
+    style: str, server: Server, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    with (
+        Server(tmp_path_factory.mktemp("shard")) as other,
+        Application(style, other.port) as shard,
+        Application(style, server.port) as app,
+    ):
+        app.client.execute_command = shard.client.execute_command
+
+        with warns_once("another database"):
+            assert use_lock(app, app.client) is None
+
+        app.call(shard.client.connection_pool.disconnect)
+
+
 def test_a_token_of_redis_pys_lock_passes_to_another_object(server: Server) -> None:
     client = PrefixingWrapper(server.admin)
     with warns_once("changes its keys"):

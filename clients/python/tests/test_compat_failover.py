@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from queue import Queue
 from typing import Any
@@ -193,12 +194,16 @@ def test_a_client_of_sentinel_keeps_its_prefix(sentinel: Sentinel, old: Server, 
         assert old.admin.keys() == [b"celery:a"]
 
 
-@pytest.mark.parametrize("case", ["first lock", "later lock", "single connection", "no SELECT"])
+@pytest.mark.parametrize(
+    "case", ["first lock", "later lock", "single connection", "no SELECT", "traced"]
+)
 def test_a_switch_fails_until_the_client_reconnects(
     proxied: Application, proxy: Proxy, old: Server, new: Server, case: str
 ) -> None:
     if case == "single connection":
         pin_connection(proxied)
+    if case == "traced":
+        proxied.client.execute_command = partial(proxied.client.execute_command)
     if case == "no SELECT":
         old.admin.execute_command("ACL SETUSER", "default", "-select")
     lock = proxied.lock("a", thread_local=False, blocking_timeout=LIMIT)

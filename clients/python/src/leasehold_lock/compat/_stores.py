@@ -25,6 +25,8 @@ class Store:
         """Whether the agent lacks `extended_ttl_ms`, so that even a waiter needs the long TTL."""
         self.tested_kinds: set[type] = set()
         """The classes of clients that were seen to leave keys unchanged."""
+        self.routing_kinds: set[type] = set()
+        """The classes of clients that were seen to send keys to other servers."""
 
         self._provider = provider
         self._locks: Locks | None = None

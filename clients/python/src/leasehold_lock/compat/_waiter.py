@@ -22,6 +22,7 @@ from . import _scripts as scripts
 from ._clients import options_of, uses_sentinel
 from ._eligibility import Ineligible, has_stock_connections, is_stock
 from ._grants import LOCK_DELAY_MS, Grant
+from ._routing import bypasses_own_pool, script_finds_written_key
 from ._stores import store_of
 from ._transports import Transport
 
@@ -37,10 +38,6 @@ _INITIAL_TTL = 20.0
 
 _BYPASS_INTERVAL = 60.0
 """After how many seconds an agent that was rejected is tried again, as an ACL may have changed."""
-
-_TEST_KEY_TTL_MS = 60_000
-
-_TEST_KEY_ROUNDS = 5
 
 _CHANGES_KEYS = "the client changes its keys, as a prefix does, or sends them to another database"
 
@@ -120,7 +117,7 @@ class Waiter:
 
         # Some clients change the key of `SET`, but not that of a script.
         test = type(transport)(client, f"{transport.key.decode()}:{os.urandom(8).hex()}")
-        if not await _script_finds_written_key(test):
+        if not await script_finds_written_key(test):
             await test.resolve(client.delete(test.name))
             raise Ineligible(_CHANGES_KEYS)
 
@@ -226,11 +223,14 @@ class Waiter:
         transport = self._transport
         database = options_of(transport.client).get("db") or 0
         result = await transport.run_script(scripts.LOCATE, grant.value, transport.key, database)
+        is_elsewhere = result == scripts.KEY_IS_CHANGED
+        if not result and not self._is_stock:
+            is_elsewhere = await bypasses_own_pool(transport, self._store, grant.value)
         was_in_store = await grant.discard(transport)
 
         # A missing key alone does not justify redis-py's lock: the client may still be connected to
         # an old primary, where that lock would exclude no other process.
-        if result == scripts.KEY_IS_CHANGED:
+        if is_elsewhere:
             raise Ineligible(_CHANGES_KEYS)
         if was_in_store:
             raise _OtherServer(is_transient=bool(result) or uses_sentinel(transport.client))
@@ -322,7 +322,7 @@ class Waiter:
         # Closing the client's connections here would silently undo a `select()`.
         raise exceptions.ConnectionError(
             "the client and Leasehold's agent reach different Redis servers: after a failover, "
-            "close the old primary's connections; if the client routes keys to servers itself, "
+            "close the old primary's connections; if the client's pool chooses its own server, "
             "pass lock_class=redis.lock.Lock or its counterpart for asyncio"
         ) from None
 
@@ -342,22 +342,6 @@ class Waiter:
         if not self._pool.has_seen_store and not has_stock_connections(self._transport.client):
             self._store.bypass(f"the agent cannot connect: {error}", math.inf)
         raise exceptions.ConnectionError(str(error)) from error
-
-
-async def _script_finds_written_key(test: Transport) -> bool:
-    """Write a test key with `SET`. Return whether a script could delete it."""
-    # After a failover, a pool may have connections to two servers, so one miss proves nothing. The
-    # rounds differ in length, since a pool may hand out its connections in turn.
-    for reads in range(1, _TEST_KEY_ROUNDS + 1):
-        try:
-            await test.resolve(test.client.set(test.name, b"1", nx=True, px=_TEST_KEY_TTL_MS))
-        except exceptions.NoPermissionError:
-            raise Ineligible("the ACL denies a test key: end its key patterns with *") from None
-
-        for _ in range(reads):
-            if await test.evaluate(scripts.DELETE, b"1"):
-                return True
-    return False
 
 
 def _is_unsupported(call: Call) -> bool:
