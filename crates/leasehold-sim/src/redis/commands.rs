@@ -12,6 +12,12 @@ use crate::fault::FaultKind;
 use crate::guarantee::Guarantee;
 use crate::{history, network};
 
+/// The sentinel that `StaleSentinel` affects.
+const STALE_SENTINEL: usize = 0;
+
+/// The sentinel that leads planned failovers. Clients ask it last.
+const LEADING_SENTINEL: usize = 2;
+
 impl Deployment {
     pub(super) fn execute(&mut self, session: u64, args: &[String]) -> Resp {
         // `ASKING` applies only to the command that follows it.
@@ -27,7 +33,7 @@ impl Deployment {
             }
             (["HELLO", "3"], None) => Resp::List(vec![bulk("mode"), bulk("sentinel")]),
             (["SENTINEL", "GET-MASTER-ADDR-BY-NAME", _], None) => {
-                let is_stale = self.session(session).can_be_stale
+                let is_stale = self.session(session).sentinel == Some(STALE_SENTINEL)
                     && !network::active_faults(|fault| fault.kind == FaultKind::StaleSentinel)
                         .is_empty();
                 let primary = if is_stale {
@@ -37,6 +43,7 @@ impl Deployment {
                 };
                 Resp::List(vec![bulk(primary.host()), bulk(6379)])
             }
+            (["SENTINEL", "REPLICAS", _], None) => self.list_selected_replica(session),
             (_, None) => error(format_args!("ERR unknown command '{}'", parts[0])),
             (["SCRIPT", "LOAD", source], Some(id)) => bulk(self.load_script(id, source)),
             (_, Some(id)) => self.execute_info(id, &parts).unwrap_or_else(|| {
@@ -53,6 +60,19 @@ impl Deployment {
                 reply
             }),
         }
+    }
+
+    /// Only the sentinel that leads the failover knows its choice.
+    fn list_selected_replica(&self, session: u64) -> Resp {
+        let mut replicas = Vec::new();
+        if let Some(replica) = self.selected_replica
+            && self.sessions[&session].sentinel == Some(LEADING_SENTINEL)
+        {
+            let host = replica.host();
+            let fields = format!("ip {host} port 6379 flags slave,promoted last-ok-ping-reply 0");
+            replicas.push(Resp::List(fields.split(' ').map(bulk).collect()));
+        }
+        Resp::List(replicas)
     }
 
     /// Executes the commands that describe a server. Returns `None` for all others.
@@ -136,6 +156,13 @@ impl Deployment {
         {
             return Resp::Int(self.publish(Some(call.server), channel, message));
         }
+        if let [name, subcommand, channel] = args
+            && name == "PUBSUB"
+            && subcommand == "NUMSUB"
+        {
+            let count = self.subscriber_count(Some(call.server), channel);
+            return Resp::List(vec![bulk(channel), Resp::Int(count)]);
+        }
         self.check_vote(call.server, args);
 
         let server = self.server_mut(call.server);
@@ -194,8 +221,14 @@ impl Deployment {
             .iter()
             .for_each(|session| self.queue_reply(*session, &push));
 
-        let is_local = |session: &&u64| self.sessions[*session].server == id;
-        subscribers.iter().filter(is_local).count() as i64
+        self.subscriber_count(id, channel)
+    }
+
+    fn subscriber_count(&self, id: Option<ServerId>, channel: &str) -> i64 {
+        let sessions = self.sessions.values();
+        sessions
+            .filter(|session| session.server == id && session.channels.contains(channel))
+            .count() as i64
     }
 }
 

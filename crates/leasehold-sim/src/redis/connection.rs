@@ -31,8 +31,8 @@ type Segment = (Duration, Vec<u8>);
 pub(super) struct Session {
     /// `None` for a sentinel.
     pub(super) server: Option<ServerId>,
-    /// True for the sentinel that `StaleSentinel` affects.
-    pub(super) can_be_stale: bool,
+    /// The index of a sentinel.
+    pub(super) sentinel: Option<usize>,
     pub(super) channels: BTreeSet<String>,
     /// See [`Host::is_old_version`](crate::Host::is_old_version).
     pub(super) is_old_version: bool,
@@ -47,7 +47,7 @@ pub(super) struct Session {
 /// Connects a client's host to the server or sentinel with this name.
 pub(crate) fn connect(host: usize, name: &str) -> Boxed<io::Result<DuplexStream>> {
     let server = ServerId::from_host(name);
-    let can_be_stale = name == "s0.invalid";
+    let sentinel = (0..3).find(|index| name == format!("s{index}.invalid"));
     let route = Route {
         host,
         server: server.map(|server| server.shard),
@@ -61,7 +61,7 @@ pub(crate) fn connect(host: usize, name: &str) -> Boxed<io::Result<DuplexStream>
             network::wait_until_reachable(route).await;
             let result =
                 match with(|deployment| server.map(|server| deployment.server(server).state)) {
-                    Some(ServerState::Running) | None => Ok(accept(route, server, can_be_stale)),
+                    Some(ServerState::Running) | None => Ok(accept(route, server, sentinel)),
                     Some(ServerState::Killed) => Err(io::ErrorKind::ConnectionRefused.into()),
                     Some(ServerState::Vanished) => {
                         sleep(SYN_INTERVAL).await;
@@ -78,14 +78,14 @@ pub(crate) fn connect(host: usize, name: &str) -> Boxed<io::Result<DuplexStream>
     })
 }
 
-fn accept(route: Route, server: Option<ServerId>, can_be_stale: bool) -> DuplexStream {
+fn accept(route: Route, server: Option<ServerId>, sentinel: Option<usize>) -> DuplexStream {
     let (client_end, server_end) = tokio::io::duplex(1 << 20);
     let (reader, writer) = tokio::io::split(server_end);
     let (to_server, requests) = unbounded_channel();
     let (to_client, replies) = unbounded_channel();
     let session = Session {
         server,
-        can_be_stale,
+        sentinel,
         channels: BTreeSet::new(),
         is_old_version: network::is_old_version(route.host),
         is_asking: false,

@@ -116,7 +116,10 @@ async fn fail_over_as_planned(old: ServerId, fault: Fault) {
     });
 
     sleep_until(fault.until).await;
-    with(|redis| redis.outdated_primary = None);
+    with(|redis| {
+        redis.outdated_primary = None;
+        redis.selected_replica = None;
+    });
     announce("+switch-master", "primary");
 
     sleep(DEMOTION_DELAY).await;
@@ -127,13 +130,17 @@ async fn abort_failover(primary: ServerId, fault: Fault) {
     announce_selection(primary);
     sleep_until(fault.until).await;
 
+    with(|redis| redis.selected_replica = None);
     let message = format!("master primary {} 6379", primary.host());
     announce("-failover-abort-slave-timeout", &message);
 }
 
 fn announce_selection(primary: ServerId) {
     let index = with(|redis| redis.shards[primary.shard].next_primary());
-    let replica = ServerId { index, ..primary }.host();
+    let replica = ServerId { index, ..primary };
+    with(|redis| redis.selected_replica = Some(replica));
+
+    let replica = replica.host();
     let message = format!(
         "slave {replica}:6379 {replica} 6379 @ primary {} 6379",
         primary.host()

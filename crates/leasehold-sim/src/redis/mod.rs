@@ -63,6 +63,8 @@ struct Deployment {
     shards: Vec<Shard>,
     /// The old primary, while the sentinels have not noticed a promotion.
     outdated_primary: Option<ServerId>,
+    /// The replica that a planned failover has selected, until the switch or the abort.
+    selected_replica: Option<ServerId>,
     /// `None` except for a Cluster.
     slots: Option<Slots>,
     /// True for Redis 8.4, which releases an uncontended lock without a script.

@@ -27,6 +27,22 @@ async fn await_failover(deployment: Deployment, old_port: u16) -> Deployment {
     task.await.unwrap()
 }
 
+/// Starts a planned failover, and waits until `replica` calls itself a primary.
+async fn promote(leader: &Sentinel, replica: &RedisServer) {
+    // The sentinel rejects this until it has inspected the replica.
+    while leader
+        .query::<()>(&["SENTINEL", "FAILOVER", PRIMARY_NAME])
+        .is_err()
+    {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+
+    let read_role = || replica.try_query::<String>(&["INFO", "replication"]);
+    while !read_role().is_ok_and(|info| info.contains("role:master")) {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holder_and_waiter_survive_sentinel_failover() {
     let mut deployment = Deployment::start(2);
@@ -73,17 +89,7 @@ async fn lock_acquired_during_planned_failover_is_kept() {
     let client = Client::connect(&url).await.unwrap();
     let replica = &deployment.servers[1];
 
-    // The sentinel rejects this until it has inspected the replica.
-    while leader
-        .query::<()>(&["SENTINEL", "FAILOVER", PRIMARY_NAME])
-        .is_err()
-    {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    let read_role = || replica.try_query::<String>(&["INFO", "replication"]);
-    while !read_role().is_ok_and(|info| info.contains("role:master")) {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    promote(leader, replica).await;
     // This reply passes the driver thread after the announcement, or fails with the switch.
     let _ = client.inspect("a").await;
     let guard = client.mutex("a").unwrap().acquire().await.unwrap();
@@ -92,9 +98,24 @@ async fn lock_acquired_during_planned_failover_is_kept() {
     guard.release().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_that_starts_during_failover_keeps_its_lock() {
+    let deployment = Deployment::start(1);
+    let leader = &deployment.sentinels[0];
+    let url = format!("redis+sentinel://127.0.0.1:{}/{PRIMARY_NAME}", leader.port);
+    let replica = &deployment.servers[1];
+    promote(leader, replica).await;
+
+    let client = Client::connect(&url).await.unwrap();
+    let guard = client.mutex("a").unwrap().acquire().await.unwrap();
+
+    assert_eq!(replica.query::<u32>(&["EXISTS", "leasehold:a"]), 1);
+    guard.release().await.unwrap();
+}
+
 #[cfg(feature = "diagnose")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn user_without_failover_channels_works_and_gets_a_note() {
+async fn user_without_failover_permissions_works_and_gets_notes() {
     use leasehold::diagnose::{Severity, diagnose};
     let server = RedisServer::start();
     let sentinel = Sentinel::start(server.port());
@@ -109,20 +130,21 @@ async fn user_without_failover_channels_works_and_gets_a_note() {
         "redis+sentinel://127.0.0.1:{}/orders?{login}",
         sentinel.port
     );
-    let find_note = async || {
+    let find_note = async |id: &str| {
         let findings = diagnose(&url, None).await.unwrap();
-        findings
-            .into_iter()
-            .find(|finding| finding.id == "sentinel.channels")
+        findings.into_iter().find(|finding| finding.id == id)
     };
 
     let client = Client::connect(&url).await.unwrap();
     let _guard = client.mutex("a").unwrap().acquire().await.unwrap();
-    let note = find_note().await.unwrap();
-    assert_eq!(note.severity, Severity::Note);
 
-    run(note.remedy.unwrap().split_once(": ").unwrap().1);
-    assert_eq!(find_note().await, None);
+    for id in ["sentinel.channels", "sentinel.replicas"] {
+        let note = find_note(id).await.unwrap();
+        assert_eq!(note.severity, Severity::Note);
+
+        run(note.remedy.unwrap().split_once(": ").unwrap().1);
+        assert_eq!(find_note(id).await, None);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -42,6 +42,49 @@ fn locks_acquired_during_failover_are_kept() {
     }
 }
 
+fn one_shot_host() -> Host {
+    Host {
+        is_one_shot: true,
+        ..Host::default()
+    }
+}
+
+#[test]
+fn clients_that_start_during_failover_keep_their_locks() {
+    for (seed, kind) in (0..).zip(KINDS) {
+        let mut scenario = planned_failover(seed);
+        let run = |number: u32| Job {
+            lock: number as usize,
+            ..Job::new(kind, MS * 900 + MS * 45 * number, SECOND * 15)
+        };
+        scenario.add_host(one_shot_host(), (0..30).map(run));
+
+        let attempts = run_checked(&scenario).attempts;
+
+        for attempt in attempts {
+            assert!(attempt.is_release_confirmed, "{attempt:?}");
+            assert!(attempt.granted().unwrap() < SECOND * 3, "{attempt:?}");
+        }
+    }
+}
+
+#[test]
+fn new_clients_acquire_while_a_failover_is_stuck() {
+    for timeout in [Duration::ZERO, MS * 500] {
+        let mut scenario = sentinel(0);
+        let run = |start| Job {
+            timeout: Some(timeout),
+            ..mutex(start, 1)
+        };
+        scenario.add_host(one_shot_host(), [2, 20].map(run));
+        scenario.faults = vec![Fault::new(FaultKind::AbortedFailover, SECOND, SECOND * 30)];
+
+        let attempts = run_checked(&scenario).attempts;
+
+        assert!(attempts.iter().all(|attempt| attempt.is_release_confirmed));
+    }
+}
+
 #[test]
 fn busy_lock_pauses_only_until_the_switch() {
     for (seed, kind) in (0..9).zip(KINDS.into_iter().cycle()) {

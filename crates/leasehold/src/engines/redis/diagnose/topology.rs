@@ -52,6 +52,7 @@ pub(super) async fn check_sentinel(
     for (sentinel, channels) in sentinels.denied_channels() {
         findings.push(report_denied_channels(sentinel, &channels));
     }
+    findings.extend(sentinels.denying_replicas().map(report_denied_replicas));
 
     findings.extend(
         check_server(
@@ -84,6 +85,21 @@ fn report_denied_channels(sentinel: &Target, channels: &[&str]) -> Finding {
     .remedy(format!(
         "# on the sentinel {address:?}: ACL SETUSER {user} +subscribe {}",
         rules.join(" ")
+    ))
+}
+
+fn report_denied_replicas(sentinel: &Target) -> Finding {
+    let address = &sentinel.address;
+    let user = sentinel.user.as_deref().unwrap_or("default");
+
+    Finding::note(
+        "sentinel.replicas",
+        "the sentinel does not show this user a failover in progress",
+        format!("{address:?} denies SENTINEL REPLICAS"),
+    )
+    .means("a client that starts during a planned failover can lose its locks")
+    .remedy(format!(
+        "# on the sentinel {address:?}: ACL SETUSER {user} +sentinel|replicas"
     ))
 }
 

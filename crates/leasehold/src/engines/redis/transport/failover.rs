@@ -1,8 +1,9 @@
-//! A Sentinel failover in progress, as the sentinels' events show it.
+//! A Sentinel failover in progress, as the sentinels show it.
 //!
 //! After `SENTINEL FAILOVER`, the old primary accepts writes that the promoted replica never gets.
 //! A majority of the sentinels names the new primary only a second later. But the sentinel that
 //! leads the failover announces its choice one timer tick, up to 100 ms, before the promotion.
+//! A client that connects later finds that choice in the sentinel's list of replicas.
 
 use super::config::{Address, Target};
 use super::connection::{Connection, DeadlineWatch};
@@ -10,6 +11,7 @@ use super::handshake::{hello_field, open_authenticated};
 use super::script::single_reply;
 use crate::runtime::Unpoisoned;
 use leasehold_core::Instant;
+use leasehold_wire::Reply;
 use redis::cmd;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,7 +19,10 @@ use std::time::Duration;
 /// Its message is `slave ID HOST PORT @ NAME PRIMARY_HOST PRIMARY_PORT`.
 const SELECTED: &str = "+selected-slave";
 
-/// The only abort that can follow the selection. Its message is `master NAME HOST PORT`.
+/// The abort that can follow the selection. Its message is `master NAME HOST PORT`.
+///
+/// Valkey's coordinated failover also has `-failover-abort-master-timeout`. The replica then keeps
+/// its role, which ends the pause without another channel in each user's ACL.
 const ABORTED: &str = "-failover-abort-slave-timeout";
 
 /// The channels to which a client subscribes on each sentinel.
@@ -29,6 +34,10 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A replica that still has its old role after so long will probably not be promoted.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Replaces [`PROMOTION_TIMEOUT`] if the announcement was missed. The failover may then have been
+/// stuck for minutes, in which every new client waits this long: three of the sentinel's ticks.
+const MISSED_PROMOTION_TIMEOUT: Duration = Duration::from_millis(300);
+
 const ROLE_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// A failover whose new primary this client has not reached yet.
@@ -39,8 +48,25 @@ pub(crate) struct Failover {
     pub(crate) is_promoted: bool,
     /// True while the replica says that its promotion is overdue. Requests then continue.
     pub(crate) is_stuck: bool,
-    old_primary: Address,
+    /// `None` if the announcement was missed.
+    old_primary: Option<Address>,
     replica: Address,
+}
+
+impl Failover {
+    fn is_new_primary(&self, server: &Address) -> bool {
+        match &self.old_primary {
+            Some(old_primary) => !old_primary.is_same_server(server),
+            None => self.replica.is_same_server(server),
+        }
+    }
+
+    fn promotion_deadline(&self) -> Instant {
+        match self.old_primary {
+            Some(_) => self.began_at + PROMOTION_TIMEOUT,
+            None => self.began_at + MISSED_PROMOTION_TIMEOUT,
+        }
+    }
 }
 
 /// Tracks the failovers of one primary.
@@ -81,7 +107,7 @@ impl FailoverTracker {
                 if let Some(replica) = address(host, port)
                     && let Some(old_primary) = address(old_host, old_port)
                 {
-                    self.begin(old_primary, replica, now);
+                    self.begin(Some(old_primary), replica, now);
                 }
             }
             (ABORTED, [_, primary, ..]) if *primary == name => self.0.locked().failover = None,
@@ -89,7 +115,18 @@ impl FailoverTracker {
         }
     }
 
-    fn begin(&self, old_primary: Address, replica: Address, now: Instant) {
+    /// Handles the reply of `sentinel` to `SENTINEL REPLICAS`. True if it shows a failover.
+    pub(super) fn on_replicas(&self, sentinel: &Address, replicas: &[Reply], now: Instant) -> bool {
+        let Some((host, port)) = replicas.iter().find_map(address_if_selected) else {
+            return false;
+        };
+
+        // The replica's `master-host` is of no use: the sentinels may spell that server differently.
+        self.begin(None, sentinel.with_host(host, port), now);
+        true
+    }
+
+    fn begin(&self, old_primary: Option<Address>, replica: Address, now: Instant) {
         // Repeated events must not prolong the pause.
         if self.current(now).is_some() {
             return;
@@ -111,12 +148,12 @@ impl FailoverTracker {
         });
     }
 
-    /// Ends the failover once the driver's connection leads to another server.
+    /// Ends the failover once the driver's connection leads to the new primary.
     pub(super) fn on_connected(&self, server: Address) {
         let mut state = self.0.locked();
         state
             .failover
-            .take_if(|failover| !failover.old_primary.is_same_server(&server));
+            .take_if(|failover| failover.is_new_primary(&server));
         state.connected_to = Some(server);
     }
 
@@ -144,7 +181,7 @@ impl FailoverTracker {
             if let Some(current) = &mut self.0.locked().failover
                 && is_same(current)
             {
-                let is_overdue = runtime.now().since(current.began_at) >= PROMOTION_TIMEOUT;
+                let is_overdue = runtime.now() >= current.promotion_deadline();
                 current.is_stuck = is_overdue && role.as_deref() == Some("replica");
                 current.is_promoted = role.as_deref() == Some("master");
                 if current.is_promoted {
@@ -154,6 +191,22 @@ impl FailoverTracker {
             runtime.sleep(ROLE_POLL_INTERVAL).await;
         }
     }
+}
+
+/// Returns a replica's host and port if a failover has selected it, and is worth waiting for.
+fn address_if_selected(replica: &Reply) -> Option<(String, u16)> {
+    let field = |name| hello_field(replica, name);
+    if !field("flags")?.split(',').any(|flag| flag == "promoted") {
+        return None;
+    }
+
+    // A replica that dies keeps its flag until the abort. Other clients have resumed by now.
+    let silence = Duration::from_millis(field("last-ok-ping-reply")?.parse().unwrap_or(0));
+    if silence >= FAILOVER_TIMEOUT {
+        return None;
+    }
+
+    Some((field("ip")?, field("port")?.parse().ok()?))
 }
 
 /// Uses `HELLO`, which unlike `ROLE` needs no permission.
@@ -218,5 +271,35 @@ mod tests {
 
         tracker.on_connected(server("new"));
         assert!(!announce(&tracker, SELECTED, SELECTION));
+    }
+
+    fn list_replica(tracker: &FailoverTracker, flags: &str, silence_ms: u32) -> bool {
+        let fields = format!("ip new port 1 flags {flags} last-ok-ping-reply {silence_ms}");
+        let fields = fields.split(' ').map(|field| Reply::Bytes(field.into()));
+        tracker.on_replicas(&server("sentinel"), &[Reply::List(fields.collect())], START);
+        tracker.current(START).is_some()
+    }
+
+    #[test]
+    fn only_a_selected_replica_that_lives_shows_a_failover() {
+        let tracker = FailoverTracker::default();
+
+        assert!(!list_replica(&tracker, "slave", 900));
+        assert!(!list_replica(&tracker, "slave,promoted", 60_000));
+        // The promotion closes the sentinel's own connections too.
+        assert!(list_replica(&tracker, "slave,disconnected,promoted", 900));
+    }
+
+    #[test]
+    fn missed_failover_ends_at_the_selected_replica() {
+        let tracker = FailoverTracker::default();
+        list_replica(&tracker, "slave,promoted", 0);
+
+        tracker.on_connected(server("old"));
+        assert!(tracker.current(START).is_some());
+
+        // The flag stays while the sentinel reconfigures the other replicas.
+        tracker.on_connected(server("new"));
+        assert!(!list_replica(&tracker, "slave,promoted", 0));
     }
 }
