@@ -39,6 +39,11 @@
 //! request. A grant skips that waiter while its channel has no receiver. Scripts up to 0.7.0 read
 //! the same number, and skip no such waiter. Redlock's gate and claims for permits are never marked.
 //!
+//! `PUBSUB NUMSUB` counts the receivers. If it is denied or finds none, an empty message decides,
+//! which also reaches subscribers to a pattern. From Redis 7 on, the script checks its permission
+//! first, so that heartbeats do not fill the `ACL LOG`. Locks work without it, so `doctor` does not
+//! ask for it.
+//!
 //! A queue indexed by time, and a special path for the ordinary hand-off, would be slightly faster,
 //! but need much more Lua and more state in each client. So leaving the queue takes linear time.
 //!

@@ -507,8 +507,14 @@ fn enqueue_skippable(lock: &mut Lock, id: ClaimId, listens: bool) -> Connection 
 
 #[test]
 fn only_waiter_that_stopped_listening_is_skipped() {
-    for next_listens in [true, false] {
+    for (next_listens, rule) in [
+        (true, "+pubsub"),
+        (false, "+pubsub"),
+        (true, "-pubsub"),
+        (false, "-pubsub"),
+    ] {
         let mut lock = Lock::held_by_first_claim();
+        lock.connection.send(&["ACL", "SETUSER", "default", rule]);
         let _killed = enqueue_skippable(&mut lock, ClaimId::new(2, 2), true);
         lock.connection.send(&["CLIENT", "KILL", "TYPE", "pubsub"]);
         let next = ClaimId::new(3, 3);
@@ -518,6 +524,30 @@ fn only_waiter_that_stopped_listening_is_skipped() {
 
         assert_eq!(lock.value(), format!("{next}+0"));
         assert_eq!(lock.queue(), [2]);
+    }
+}
+
+fn info(lock: &mut Lock, section: &str) -> String {
+    match lock.connection.send(&["INFO", section]) {
+        Reply::Bytes(text) => String::from_utf8(text).unwrap(),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// A Cluster would send each message to all of its nodes.
+#[test]
+fn listening_waiter_publishes_only_if_acl_denies_pubsub() {
+    for (rule, publishes) in [("+pubsub", false), ("-pubsub", true)] {
+        let mut lock = Lock::held_by_first_claim();
+        lock.connection.send(&["ACL", "SETUSER", "default", rule]);
+
+        let _listener = enqueue_skippable(&mut lock, ClaimId::new(2, 2), true);
+
+        let commands = info(&mut lock, "commandstats");
+        assert_eq!(commands.contains("cmdstat_publish"), publishes, "{rule}");
+        if !info(&mut lock, "server").contains("redis_version:6.") {
+            assert_eq!(lock.connection.send(&["ACL", "LOG"]), Reply::List(vec![]));
+        }
     }
 }
 
