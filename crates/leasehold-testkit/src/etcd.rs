@@ -75,6 +75,13 @@ impl EtcdServer {
         servers
     }
 
+    /// Shuts the server down as a service manager does, and waits for its exit.
+    pub fn stop(&self) {
+        self.signal(Signal::TERM);
+        let process = self.process.as_ref().unwrap();
+        wait_until("etcd did not exit", || !process.is_running());
+    }
+
     /// Restarts the server with its data.
     pub fn restart(&mut self) {
         self.spawn();
@@ -151,6 +158,15 @@ impl EtcdServer {
 
     /// How many gRPC requests the server has received.
     pub fn request_count(&self) -> u64 {
+        self.sum_metrics("grpc_server_started_total{")
+    }
+
+    /// How many watch streams clients have opened.
+    pub fn watch_count(&self) -> u64 {
+        self.sum_metrics("grpc_server_started_total{grpc_method=\"Watch\"")
+    }
+
+    fn sum_metrics(&self, prefix: &str) -> u64 {
         let url = format!("http://127.0.0.1:{}/metrics", self.port());
         let output = Command::new("curl")
             .args(["-sf", "--noproxy", "*", &url])
@@ -158,9 +174,7 @@ impl EtcdServer {
             .unwrap();
         assert!(output.status.success(), "{output:?}");
         let metrics = String::from_utf8(output.stdout).unwrap();
-        let counters = metrics
-            .lines()
-            .filter(|line| line.starts_with("grpc_server_started_total{"));
+        let counters = metrics.lines().filter(|line| line.starts_with(prefix));
         counters
             .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
             .sum()

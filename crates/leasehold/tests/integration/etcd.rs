@@ -5,9 +5,11 @@ use crate::support::scenarios::{self, TTL, acquire, acquire_short, open_error};
 use leasehold::{Client, Detached, ErrorKind, GuardState};
 use leasehold_testkit::clock;
 use leasehold_testkit::etcd::EtcdServer;
+use leasehold_testkit::process::{Process, TempFolder, free_port, wait_until};
 use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::tool::Tool;
 use std::io::Write;
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 async fn connect(server: &EtcdServer) -> Client {
@@ -277,6 +279,42 @@ fn cut_connections_keep_exclusion_and_leak_no_lock() {
     scenarios::take_turns(&format!("etcd://127.0.0.1:{}", proxy.port()), || {
         proxy.reset_connections()
     });
+}
+
+/// The proxy sends the same `GOAWAY` as a member that shuts down.
+#[tokio::test]
+async fn proxy_that_rotates_connections_ends_no_session() {
+    Tool::Nginx.require();
+    let server = EtcdServer::start();
+    let folder = TempFolder::new();
+    let port = free_port();
+    let config = format!(
+        "daemon off; master_process off; pid pid; error_log stderr; events {{}}
+        http {{
+            access_log off; keepalive_requests 5;
+            client_body_temp_path t; fastcgi_temp_path t; proxy_temp_path t;
+            scgi_temp_path t; uwsgi_temp_path t;
+            server {{ listen 127.0.0.1:{port} http2; location / {{ grpc_pass 127.0.0.1:{}; }} }}
+        }}",
+        server.port()
+    );
+    std::fs::write(folder.join("nginx.conf"), config).unwrap();
+    let prefix = folder.join("").display().to_string();
+    let command = ["nginx", "-p", &prefix, "-c", "nginx.conf"];
+    let _proxy = Process::start(&folder.join("log"), &command);
+    wait_until("server did not start: nginx", || {
+        TcpStream::connect(("127.0.0.1", port)).is_ok()
+    });
+    let url = format!("etcd://127.0.0.1:{port}");
+    let client = Client::connect(&url).await.unwrap();
+
+    for _ in 0..30 {
+        // A release that meets the closing connection is retried in the background.
+        let _ = acquire(&client, "a").await.release().await;
+    }
+
+    // Each session opens one watch. Only a stall may end one, and not each of the 12 rotations.
+    assert!((1..4).contains(&server.watch_count()));
 }
 
 scenarios::connection_fault_tests!(EtcdServer::start, EtcdServer::url);

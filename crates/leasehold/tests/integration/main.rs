@@ -31,6 +31,8 @@ mod durable;
 #[cfg(feature = "_servers")]
 mod etcd;
 #[cfg(feature = "_servers")]
+mod etcd_restarts;
+#[cfg(feature = "_servers")]
 mod examples;
 mod fallback;
 #[cfg(feature = "_servers")]

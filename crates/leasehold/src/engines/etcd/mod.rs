@@ -18,6 +18,7 @@
 //! record's *retention*. A *timer* is an etcd lease that times the holders of a shared lock: see
 //! `timers`.
 
+mod dialer;
 mod location;
 mod messages;
 mod opener;

@@ -3,6 +3,7 @@
 //! Each connection watches the client's *inbox*: the key into which other clients write its
 //! notifications, such as a grant.
 
+use super::dialer::{Dialer, Health};
 use super::messages::{WatchEvent, WatchResponse};
 use super::session::{EtcdChannel, Session, status_cause, to_error};
 use super::write_number;
@@ -16,15 +17,10 @@ use crate::runtime::Runtime;
 use crate::runtime::hooks::SimulatedPool;
 use crate::url::CredentialSource;
 use crate::url::settings::StoreUrl;
-use hyper_util::rt::TokioIo;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::task::{Context, Poll};
-use tokio::net::TcpStream;
 use tonic::Status;
-use tonic::codegen::{BoxFuture, Service};
-use tonic::transport::{Endpoint, Uri};
+use tonic::transport::Endpoint;
 
 /// Adds TLS to an endpoint, for a server with this name.
 type AddTls = Box<dyn Fn(Endpoint, &str) -> Result<Endpoint, Error> + Send + Sync>;
@@ -123,12 +119,18 @@ impl EtcdOpener {
             }
             dial::connect_error(host, dial::root_cause(&error))
         };
+        let health = Arc::new(Health::default());
+        let dialer = Dialer {
+            address,
+            health: Arc::clone(&health),
+        };
         let channel = server
-            .connect_with_connector(Dialer(address))
+            .connect_with_connector(dialer)
             .await
             .map_err(dial_error)?;
 
-        let opened = Session::new(EtcdChannel::Grpc(channel), self.servers.login.clone()).await;
+        let login = self.servers.login.clone();
+        let opened = Session::new(EtcdChannel::Grpc(channel), login, health).await;
         let session = opened.map_err(|status| handshake_error(host, status))?;
         let mut events = session
             .watch(&self.inbox)
@@ -139,7 +141,7 @@ impl EtcdOpener {
         // without its watch.
         let claims = self.claims.clone();
         let close_guard = session.close_token().drop_guard();
-        let work = Box::pin(async move {
+        let watch = async move {
             let _close_guard = close_guard;
             while let Ok(Some(WatchResponse {
                 canceled: false,
@@ -149,6 +151,11 @@ impl EtcdOpener {
             {
                 deliver(&claims, events);
             }
+        };
+
+        let closed = session.close_token();
+        let work = Box::pin(async move {
+            closed.run_until_cancelled(watch).await;
         });
 
         Ok((session, work))
@@ -162,7 +169,8 @@ impl EtcdOpener {
         let stream = watching.ok().and_then(|response| response.stream);
         let mut stream = stream.ok_or_else(|| Error::unavailable("the connection was refused"))?;
 
-        let session = Session::new(EtcdChannel::Simulated(pool), self.servers.login.clone())
+        let login = self.servers.login.clone();
+        let session = Session::new(EtcdChannel::Simulated(pool), login, Arc::default())
             .await
             .map_err(to_error)?;
 
@@ -177,24 +185,6 @@ impl EtcdOpener {
         });
 
         Ok((session, work))
-    }
-}
-
-/// Opens tonic's sockets, so that they have the same options as those of the other stores.
-struct Dialer(SocketAddr);
-
-impl Service<Uri> for Dialer {
-    type Response = TokioIo<TcpStream>;
-    type Error = io::Error;
-    type Future = BoxFuture<Self::Response, io::Error>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: Uri) -> Self::Future {
-        let address = self.0;
-        Box::pin(async move { dial::connect(address).await.map(TokioIo::new) })
     }
 }
 

@@ -1,5 +1,6 @@
 //! One connection to an etcd server.
 
+use super::dialer::Health;
 use super::messages::{
     AuthenticateRequest, AuthenticateResponse, RangeRequest, WatchRequest, WatchResponse,
 };
@@ -9,6 +10,7 @@ use crate::net::dial;
 use futures_util::{StreamExt, stream};
 use prost::Message;
 use std::io;
+use std::sync::Arc;
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use tonic::client::Grpc;
@@ -25,8 +27,7 @@ pub(super) struct Session {
     channel: EtcdChannel,
     login: Login,
     token: Mutex<AuthToken>,
-    /// Cancelled when the connection closes, which fails all pending requests.
-    closed: CancellationToken,
+    health: Arc<Health>,
 }
 
 pub(super) enum EtcdChannel {
@@ -37,12 +38,16 @@ pub(super) enum EtcdChannel {
 
 impl Session {
     /// Logs in, if the URL has a user.
-    pub(super) async fn new(channel: EtcdChannel, login: Login) -> Result<Session, Status> {
+    pub(super) async fn new(
+        channel: EtcdChannel,
+        login: Login,
+        health: Arc<Health>,
+    ) -> Result<Session, Status> {
         let session = Session {
             channel,
             login,
             token: Mutex::default(),
-            closed: CancellationToken::new(),
+            health,
         };
         *session.token.lock().await = session.log_in().await?;
         Ok(session)
@@ -50,7 +55,7 @@ impl Session {
 
     /// Returns the token whose cancellation closes the session.
     pub(super) fn close_token(&self) -> CancellationToken {
-        self.closed.clone()
+        self.health.closed.clone()
     }
 
     async fn log_in(&self) -> Result<AuthToken, Status> {
@@ -121,7 +126,7 @@ impl Session {
         #[cfg(feature = "_simulation")]
         if let EtcdChannel::Simulated(pool) = self.channel {
             let response = pool.call(method, request.get_ref().encode_to_vec());
-            let response = self.closed.run_until_cancelled(response).await;
+            let response = self.health.closed.run_until_cancelled(response).await;
             let response = response.unwrap_or_else(|| Err(io::ErrorKind::ConnectionReset.into()));
             let response = response.map_err(|error| Status::unavailable(error.to_string()))?;
 
@@ -142,10 +147,10 @@ impl Session {
             ProstCodec::default(),
         );
 
-        let reply = self.closed.run_until_cancelled(reply).await;
-        reply
-            .ok_or_else(|| Status::unavailable("the connection was lost"))?
-            .map(tonic::Response::into_inner)
+        let reply = self.health.closed.run_until_cancelled(reply).await;
+        let response = reply.ok_or_else(|| Status::unavailable("the connection was lost"))??;
+        self.health.on_response();
+        Ok(response.into_inner())
     }
 
     /// Waits until the channel accepts requests. After an error, nothing was sent.
@@ -190,6 +195,7 @@ impl Session {
             .streaming(request, path, ProstCodec::default())
             .await?
             .into_inner();
+        self.health.on_response();
 
         match events.message().await? {
             Some(WatchResponse {
