@@ -37,10 +37,12 @@ jobs:
           - faults
           - rivals
           - redis-versions
+          - newest-servers
           - databases
           - simulation
           - crowds
           - mixed_fleet
+          - traffic
           - chaos
           - dashboard
           - python-conformance

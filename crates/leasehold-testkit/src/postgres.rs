@@ -242,8 +242,12 @@ impl Pooler {
     }
 }
 
-/// Debian keeps the server's programs out of `PATH`.
+/// Finds a program beside `LEASEHOLD_POSTGRES_SERVER`, or else where Debian keeps it, out of `PATH`.
 pub fn find_program(name: &str) -> PathBuf {
+    if let Some(server) = std::env::var_os("LEASEHOLD_POSTGRES_SERVER") {
+        return Path::new(&server).with_file_name(name);
+    }
+
     let versions = std::fs::read_dir("/usr/lib/postgresql")
         .into_iter()
         .flatten()

@@ -136,7 +136,7 @@ const BACKGROUND: [&str; 8] = [
 
 /// These groups compare speeds, renew hundreds of leases a second, or start so many processes that
 /// other groups would lose their leases.
-const EXCLUSIVE: [&str; 10] = [
+const EXCLUSIVE: [&str; 11] = [
     "arm64",
     "chaos",
     "faults",
@@ -145,6 +145,7 @@ const EXCLUSIVE: [&str; 10] = [
     "redis/list",
     "redlock_speed",
     "rivals",
+    "traffic/comparison",
     VERIFY_RESTARTS,
     "windows",
 ];
@@ -204,6 +205,8 @@ pub enum Kind {
     Arm64,
     /// Compares the library's API with that of the last release.
     Api,
+    /// Compares what this build and the last release serve of the same requests.
+    Traffic,
     /// Lints the result of `cargo xtask release`.
     PreparedRelease,
 }
@@ -258,10 +261,11 @@ const CROWDS: &str = "crowds";
 /// A minute of `leasehold verify` on each store, which fills the machine.
 const VERIFY_RESTARTS: &str = "verify_restarts";
 
-const LONG_ONLY: [&str; 7] = [
+const LONG_ONLY: [&str; 8] = [
     CROWDS,
     MIXED_FLEET,
     "database_settings",
+    "etcd_restarts",
     "floods",
     "many_locks",
     "migrations",
@@ -322,6 +326,11 @@ pub fn all(root: &Path, long: bool, builds: bool) -> io::Result<Vec<Group>> {
     groups.extend(CLIENTS.iter().map(Group::for_client));
 
     let python = Needs::for_all_tests(&[Tool::PythonPackages]);
+    groups.push(Group::new(
+        "traffic/controls",
+        Kind::Python("suites", vec!["traffic".into()]),
+        python.clone(),
+    ));
     groups.push(Group::new(
         "docs",
         Kind::Docs,
@@ -419,29 +428,20 @@ fn long_groups() -> Vec<Group> {
     groups.extend(release_groups());
     groups.extend(LONG_ONLY.map(Group::for_module));
     groups.extend(LONG_CLIENTS.iter().map(Group::for_client));
+    groups.extend(newest_server_groups());
 
     // These repeat MariaDB's tests on Oracle's MySQL, which is a large download.
     let mysql = Needs::for_all_tests(&[Tool::OracleMysql]);
-    let modules = [
-        "conformance",
-        "database_errors",
-        "database_limits",
-        "deleted_records",
-        "fence",
-        "group_commit",
-        "records",
-        "transactions",
-    ];
-    let suites = Selection {
-        only: &["mysql"],
-        ..Selection::new(&modules)
-    };
     groups.push(Group::new(
         "mysql-9/faults",
         Kind::Rust(Selection::new(&["mysql", "mysql_versions"])),
         mysql.clone(),
     ));
-    groups.push(Group::new("mysql-9/suites", Kind::Rust(suites), mysql));
+    groups.push(Group::new(
+        "mysql-9/suites",
+        shared_suites(&["mysql"]),
+        mysql,
+    ));
 
     // Only MySQL cannot prepare the savepoints with which a fence looks for its transaction.
     let layers = ["test_orms.py", "-k", "mariadb"].map(String::from);
@@ -465,16 +465,60 @@ fn long_groups() -> Vec<Group> {
     groups
 }
 
+/// Returns the groups that repeat the tests of etcd and PostgreSQL on their newest versions.
+fn newest_server_groups() -> [Group; 4] {
+    let modules = |names| Kind::Rust(Selection::new(names));
+    let etcd = Needs::for_all_tests(&[Tool::Etcd37, Tool::Nginx]);
+    let postgres = Needs::for_all_tests(&[Tool::Postgres18, Tool::Pgbouncer]);
+
+    [
+        Group::new("etcd-3.7/faults", modules(&["etcd"]), etcd.clone()),
+        Group::new("etcd-3.7/suites", shared_suites(&["etcd"]), etcd),
+        Group::new(
+            "postgres-18/faults",
+            modules(&["postgres", "postgres_standby"]),
+            postgres.clone(),
+        ),
+        Group::new("postgres-18/suites", shared_suites(&["postgres"]), postgres),
+    ]
+}
+
+/// Selects the tests of these `stores` in the modules that several stores share.
+fn shared_suites(stores: &'static [&'static str]) -> Kind {
+    let modules = [
+        "conformance",
+        "database_errors",
+        "database_limits",
+        "deleted_records",
+        "fence",
+        "group_commit",
+        "records",
+        "transactions",
+    ];
+    Kind::Rust(Selection {
+        only: stores,
+        ..Selection::new(&modules)
+    })
+}
+
 /// Returns the groups that check what a release ships.
-fn release_groups() -> [Group; 3] {
+fn release_groups() -> [Group; 4] {
     let guest =
         Needs::for_all_tests(&[Tool::PythonPackages, Tool::Redis, Tool::Qemu, Tool::Buildah]);
     let linters = Needs::for_all_tests(&[Tool::Python, Tool::Go, Tool::Maven, Tool::Node]);
+    let stores = Needs::for_all_tests(&[
+        Tool::PythonPackages,
+        Tool::Redis,
+        Tool::Postgres,
+        Tool::Mariadb,
+        Tool::Etcd,
+    ]);
 
     [
         Group::new("arm64", Kind::Arm64, guest),
         Group::new("api", Kind::Api, Needs::default()),
         Group::new("release", Kind::PreparedRelease, linters),
+        Group::new("traffic/comparison", Kind::Traffic, stores),
     ]
 }
 
@@ -581,9 +625,11 @@ mod tests {
             [
                 &["builds", "features", "windows-lints", "macos"][..],
                 &["windows/library", "windows/cli", "windows/clients", "chaos"],
-                &["arm64", "api", "release"],
+                &["arm64", "api", "release", "traffic/comparison"],
                 &LONG_ONLY,
                 &LONG_CLIENTS.map(|client| client.name),
+                &["etcd-3.7/faults", "etcd-3.7/suites"],
+                &["postgres-18/faults", "postgres-18/suites"],
                 &mysql,
                 &["verify_restarts/mysql-8"]
             ]

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::{fs, io};
 
 /// The version and commit of each release that has the CLI. Add new ones here.
-const RELEASES: [(&str, &str); 8] = [
+const RELEASES: [(&str, &str); 9] = [
     ("0.1.0-pre", "f572e2c"),
     ("0.1.0", "bebb3f0"),
     ("0.2.0", "b25a8772"),
@@ -16,6 +16,7 @@ const RELEASES: [(&str, &str); 8] = [
     ("0.5.0", "91735851"),
     ("0.6.0", "3511202b"),
     ("0.7.0", "5a8875e9"),
+    ("0.8.0", "23ce09a3"),
 ];
 
 /// Returns the variable and path of each release's binary, which is built once and then cached.
@@ -30,7 +31,7 @@ pub fn binaries(root: &Path) -> io::Result<Vec<(String, PathBuf)>> {
         let binary = folder.join("bin").join(commit).join("leasehold");
         if !binary.is_file() {
             println!("building release {version} ({commit})");
-            build_release(root, commit, &folder.join("build"), &binary)?;
+            build_release(root, commit, None, &binary)?;
         }
         binaries.push((
             format!("LEASEHOLD_RELEASE_{}", commit.to_uppercase()),
@@ -38,6 +39,22 @@ pub fn binaries(root: &Path) -> io::Result<Vec<(String, PathBuf)>> {
         ));
     }
     Ok(binaries)
+}
+
+/// Returns the last release's binary in an optimized `profile`, which is built once and then cached.
+///
+/// # Errors
+/// Fails if its commit is missing from the history, or does not build.
+pub fn latest_binary(root: &Path, profile: &str) -> io::Result<PathBuf> {
+    let [.., (version, commit)] = RELEASES;
+    let folder = tree::target(root).join("releases").join(profile);
+
+    let binary = folder.join(commit).join("leasehold");
+    if !binary.is_file() {
+        println!("building release {version} ({commit})");
+        build_release(root, commit, Some(profile), &binary)?;
+    }
+    Ok(binary)
 }
 
 /// Writes the source of the last release to `folder`.
@@ -50,18 +67,30 @@ pub fn unpack_latest(root: &Path, folder: &Path) -> io::Result<()> {
     unpack(root, commit, folder)
 }
 
-/// All releases share `target`, so that a dependency which has not changed is compiled once.
-fn build_release(root: &Path, commit: &str, target: &Path, binary: &Path) -> io::Result<()> {
+/// Without a `profile`, this is a debug build with all features.
+fn build_release(
+    root: &Path,
+    commit: &str,
+    profile: Option<&str>,
+    binary: &Path,
+) -> io::Result<()> {
     let source = tempfile::tempdir()?;
     unpack(root, commit, source.path())?;
 
+    // All releases share this, so that a dependency which has not changed is compiled once.
+    let target = tree::target(root).join("releases/build");
     let mut build = Command::new(cargo());
     build.args(["build", "--locked", "--package", "leasehold-cli"]);
-    build.args(["--all-features", "--target-dir"]).arg(target);
+    build.arg("--target-dir").arg(&target);
+    match profile {
+        Some(profile) => build.args(["--profile", profile]),
+        None => build.arg("--all-features"),
+    };
     must_run(build.env("CARGO_INCREMENTAL", "0").current_dir(&source))?;
 
     fs::create_dir_all(binary.parent().expect("the binary is in a folder"))?;
-    fs::rename(target.join("debug/leasehold"), binary)
+    let output = target.join(profile.unwrap_or("debug"));
+    fs::rename(output.join("leasehold"), binary)
 }
 
 fn unpack(root: &Path, commit: &str, folder: &Path) -> io::Result<()> {

@@ -19,6 +19,7 @@ mod report;
 mod runner;
 mod rust;
 mod schedule;
+mod traffic;
 mod windows;
 
 use crate::tools::Toolbox;

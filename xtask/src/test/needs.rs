@@ -70,7 +70,8 @@ pub fn of_rust_group(name: &str) -> Needs {
         "migrations" => &[&SQL, &[Maven, Python]],
         "doctor" => &[&SQL, &[Redis, Lua, Openssl, Sqlite]],
 
-        "etcd" => &[&[Etcd]],
+        "etcd" => &[&[Etcd, Nginx]],
+        "etcd_restarts" => &[&[Etcd37, Openssl]],
         "zookeeper" => &[&[Zookeeper]],
         "recovery" => &[&[Redis, Zookeeper]],
         "objects" => &[&[Minio]],

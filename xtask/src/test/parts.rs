@@ -12,7 +12,7 @@ pub struct Part {
 }
 
 /// `.github/workflows/long.yml` has one job for each.
-pub const PARTS: [Part; 32] = [
+pub const PARTS: [Part; 34] = [
     Part {
         name: "lints",
         description: "Clippy for each feature alone and for Windows, and a type-check for macOS",
@@ -81,6 +81,11 @@ pub const PARTS: [Part; 32] = [
         ],
     },
     Part {
+        name: "newest-servers",
+        description: "the tests of etcd and PostgreSQL on their newest versions, and rolling restarts of etcd",
+        groups: &["etcd-3.7", "etcd_restarts", "postgres-18"],
+    },
+    Part {
         name: "databases",
         description: "Oracle's MySQL, very many locks of one client, and migration tools",
         groups: &["mysql-9", "many_locks", "migrations", "database_settings"],
@@ -99,6 +104,11 @@ pub const PARTS: [Part; 32] = [
         name: "mixed_fleet",
         description: "each earlier release beside this build",
         groups: &["mixed_fleet"],
+    },
+    Part {
+        name: "traffic",
+        description: "a service's requests on real servers, beside the last release and a polled lock",
+        groups: &["traffic"],
     },
     Part {
         name: "chaos",

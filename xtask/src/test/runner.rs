@@ -110,6 +110,7 @@ impl GroupRun<'_> {
                 ]
                 .concat()
             }
+            Kind::Traffic => vec![self.compare_traffic()?],
             Kind::Api => self.check_api()?,
             Kind::PreparedRelease => self.check_prepared_release()?,
             Kind::Features => self.lint_features()?,

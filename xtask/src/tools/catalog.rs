@@ -36,6 +36,7 @@ pub struct Download {
 pub enum Package {
     Conda(CondaPackage),
     Wheel(Wheel),
+    Go(GoProgram),
     /// The virtual environment of the Python client's tests.
     PythonTools,
 }
@@ -61,6 +62,13 @@ pub struct Wheel {
     /// The only processor architecture that has a wheel.
     pub architecture: &'static str,
     pub sha256: &'static str,
+}
+
+/// A program that is compiled from Go modules, which its `go.sum` pins.
+pub struct GoProgram {
+    /// Also the name of its folder beside this file.
+    pub name: &'static str,
+    pub version: &'static str,
 }
 
 /// uWSGI has no wheel, so pip needs Python's headers to compile it.
@@ -122,6 +130,19 @@ const VALKEY_9: CondaPackage = CondaPackage {
     version: "9.1.0",
     program: "bin/valkey-server",
     needs_dependencies: true,
+};
+
+const POSTGRES_18: CondaPackage = CondaPackage {
+    name: "postgresql",
+    version: "18.6",
+    program: "bin/postgres",
+    needs_dependencies: true,
+};
+
+/// Keep the version equal to that in `etcd/go.mod`.
+const ETCD_3_7: GoProgram = GoProgram {
+    name: "etcd",
+    version: "3.7.5",
 };
 
 const ORACLE_MYSQL_8: CondaPackage = CondaPackage {
@@ -188,6 +209,11 @@ pub fn recipe(tool: Tool) -> Recipe {
             "command -v initdb || ls /usr/lib/postgresql/*/bin/initdb",
             &["postgresql"],
         ),
+        // Debian's package provides the user under which the server runs.
+        Tool::Postgres18 => Recipe {
+            variable: Some("LEASEHOLD_POSTGRES_SERVER"),
+            ..conda("PostgreSQL 18", POSTGRES_18, 35).requiring(&[Tool::Postgres])
+        },
         Tool::Pgbouncer => {
             apt("PgBouncer", "command -v pgbouncer", &["pgbouncer"]).requiring(&[Tool::Postgres])
         }
@@ -229,6 +255,8 @@ pub fn recipe(tool: Tool) -> Recipe {
             &["etcd-server", "etcd-client"],
         )
         .requiring(&[Tool::Curl]),
+        // `etcdctl` still comes from Debian.
+        Tool::Etcd37 => download("etcd 3.7", Package::Go(ETCD_3_7), 50).requiring(&[Tool::Etcd]),
         Tool::Zookeeper => apt(
             "ZooKeeper",
             "command -v java && test -f /usr/share/java/zookeeper.jar",

@@ -1,10 +1,10 @@
 //! Downloads pinned packages into Cargo's target directory, once.
 //!
 //! These are the test servers and programs that `catalog` does not take from Debian. They come from
-//! conda-forge through micromamba, or from a Python wheel through pip.
+//! conda-forge through micromamba, from a Python wheel through pip, or from Go modules.
 
 use super::Tool;
-use super::catalog::{CondaPackage, Package, Wheel};
+use super::catalog::{CondaPackage, GoProgram, Package, Wheel};
 use crate::processes::must_run;
 use crate::{python, tree};
 use std::env::consts::ARCH;
@@ -18,6 +18,7 @@ impl Package {
     pub fn installer(&self) -> Tool {
         match self {
             Package::Conda(_) => Tool::Micromamba,
+            Package::Go(_) => Tool::Go,
             Package::Wheel(_) | Package::PythonTools => Tool::Python,
         }
     }
@@ -39,6 +40,7 @@ impl Package {
         match self {
             Package::Conda(package) => Some(package.folder(root).join(package.program)),
             Package::Wheel(wheel) => Some(wheel.folder(root).join(wheel.program)),
+            Package::Go(program) => Some(program.path(root)),
             Package::PythonTools => None,
         }
     }
@@ -51,6 +53,7 @@ impl Package {
         match self {
             Package::Conda(package) => package.download(root),
             Package::Wheel(wheel) => wheel.download(root),
+            Package::Go(program) => program.build(root),
             Package::PythonTools => python::dev_tools(root).map(drop),
         }
     }
@@ -70,6 +73,23 @@ impl CondaPackage {
         create.arg("--prefix").arg(self.folder(root));
 
         must_run(create.arg(format!("{}=={}", self.name, self.version)))
+    }
+}
+
+impl GoProgram {
+    fn path(&self, root: &Path) -> PathBuf {
+        let folder = format!("{}-{}", self.name, self.version);
+        tree::target(root).join(folder).join(self.name)
+    }
+
+    fn build(&self, root: &Path) -> io::Result<()> {
+        let mut build = Command::new("go");
+        build
+            .args(["build", "-buildvcs=false", "-o"])
+            .arg(self.path(root));
+        build.env("CGO_ENABLED", "0");
+
+        must_run(build.current_dir(root.join("xtask/src/tools").join(self.name)))
     }
 }
 

@@ -336,3 +336,13 @@ fn detached_agent_serves_inherited_socket() {
     drop(session);
     wait_for("the end of the agent", || UnixStream::connect(&path).err());
 }
+
+#[test]
+fn acquire_can_turn_the_local_queue_off() {
+    let dir = TestDir::new();
+    let mut agent = Agent::start(&dir, &dir.url());
+
+    let grant = agent.acquire(json!({"name": "a", "local_queue": false}));
+
+    assert!(agent.release(&grant));
+}

@@ -83,3 +83,11 @@ fn overload_has_its_own_error_flag_and_events() {
     let events = [What::SlotWaitStarted, What::SlotWaitEnded];
     assert_eq!(format!("{events:?}"), "[SlotWaitStarted, SlotWaitEnded]");
 }
+
+#[tokio::test]
+async fn overloaded_lock_has_its_own_flag_and_event() {
+    let client = leasehold::Client::connect("memory:").await.unwrap();
+
+    assert!(!client.inspect("a").await.unwrap().is_overloaded);
+    assert_eq!(format!("{:?}", What::OutsideQueue), "OutsideQueue");
+}
