@@ -14,6 +14,7 @@ mod callbacks;
 mod deadlines;
 mod hold;
 mod observers;
+mod overload;
 mod queue;
 mod renew;
 mod reports;
@@ -31,7 +32,6 @@ pub(crate) use renew::lease_terms;
 pub(crate) use resume::ResumedHold;
 
 use crate::engine::labels::Labels;
-use crate::engine::overload::Overloads;
 use crate::engine::{Engine, Event, EventSender, Monitoring, PendingReplies};
 use crate::error::Error;
 use crate::observers::observer::{EventKind, LockEvent};
@@ -39,6 +39,7 @@ use crate::runtime::{Runtime, Unpoisoned};
 use crate::weak_map::WeakMap;
 use admission::Windows;
 use leasehold_core::{ClaimId, Failed, Input, Instant, RequestError, Timing};
+use overload::Overloads;
 use queue::LockQueue;
 use retries::Retries;
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -69,7 +70,7 @@ pub(crate) struct Driver {
     observers: Observers,
     /// The labels of single claims, which the engine adds to the client info that it stores.
     labels: Labels,
-    overloads: Overloads,
+    overloads: Arc<Overloads>,
     /// The counts of holds and the progress of a list, for `top` and the dashboard.
     pub(crate) monitoring: Arc<Monitoring>,
     /// The queue of each unfinished claim.
@@ -109,7 +110,7 @@ pub(crate) struct DriverParts {
 pub(crate) struct EventRouter {
     driver: Arc<OnceLock<Weak<Driver>>>,
     labels: Labels,
-    overloads: Overloads,
+    overloads: Arc<Overloads>,
     monitoring: Arc<Monitoring>,
 }
 

@@ -7,10 +7,10 @@
 
 use super::Reply;
 use super::labels::Labels;
-use super::overload::Overloads;
+use super::overload::{OverloadDetector, Restriction};
 use super::overload_marks::OverloadMarks;
 use super::usage::UsageCounter;
-use leasehold_core::{ClaimId, Grant, ReqNo};
+use leasehold_core::{ClaimId, Grant, Instant, ReqNo};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::fmt;
@@ -54,7 +54,7 @@ pub struct EventSender {
     on_capacity: Option<Arc<dyn Fn(ClaimId, u32) + Send + Sync>>,
     on_parked: Option<Arc<dyn Fn(ClaimId, Parked) + Send + Sync>>,
     on_next_in_line: Option<Arc<dyn Fn(ClaimId) + Send + Sync>>,
-    overloads: Overloads,
+    overloads: Option<Arc<dyn OverloadDetector>>,
     labels: Labels,
     monitoring: Arc<Monitoring>,
     read_only: bool,
@@ -91,7 +91,7 @@ impl EventSender {
             on_capacity: None,
             on_parked: None,
             on_next_in_line: None,
-            overloads: Overloads::default(),
+            overloads: None,
             labels: Labels::default(),
             monitoring: Arc::default(),
             read_only: false,
@@ -128,12 +128,18 @@ impl EventSender {
         }
     }
 
-    pub(crate) fn with_overloads(self, overloads: Overloads) -> EventSender {
+    pub(crate) fn with_overloads(self, detector: Arc<dyn OverloadDetector>) -> EventSender {
+        let overloads = Some(detector);
         EventSender { overloads, ..self }
     }
 
-    pub(crate) fn overloads(&self) -> &Overloads {
-        &self.overloads
+    pub(crate) fn overloads(&self) -> Option<&dyn OverloadDetector> {
+        self.overloads.as_deref()
+    }
+
+    pub(crate) fn restriction(&self, claim: ClaimId, now: Instant) -> Option<Restriction> {
+        let restriction = self.overloads()?.restriction(claim)?;
+        (now < restriction.ends_at).then_some(restriction)
     }
 
     pub(crate) fn with_labels(self, labels: Labels) -> EventSender {

@@ -30,6 +30,7 @@ mod step;
 mod sweep;
 mod sweep_pace;
 mod update;
+mod waiters;
 mod write_path;
 
 pub(crate) use durable::lost_before_durable;

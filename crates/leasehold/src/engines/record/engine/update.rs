@@ -1,6 +1,6 @@
 //! Applies requests to a copy of a record by the core's rules, without I/O.
 
-use super::admission::{is_in_queue, is_waiting_claim};
+use super::admission::{entry_of, is_waiting_claim};
 use crate::engine::{Operation, Request};
 use crate::engines::record::claims::CachedRecord;
 use leasehold_core::table::{Outcome, Record, RecordReply, RecordRequest, Tokens};
@@ -163,7 +163,7 @@ fn reply_without_write(
 
     // `Busy` tells a claim that it has no queue entry. A claim that still has one must get
     // `Queued`, or it would not remove that entry when it is cancelled.
-    let is_queued = is_in_queue(record, now, request);
+    let is_queued = entry_of(record, now, request).is_some();
     Some(if is_queued {
         ClaimReply::Queued(blocker)
     } else {

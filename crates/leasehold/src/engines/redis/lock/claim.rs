@@ -206,12 +206,8 @@ impl Locks {
         if self.notifications.are_delivered() {
             call = call.skippable();
         }
-        if let Some(turns) = self
-            .events
-            .overloads()
-            .turn_limit(&request, self.runtime.now())
-        {
-            call = call.with_queue_limit(turns);
+        if let Some(restriction) = self.events.restriction(request.claim, self.runtime.now()) {
+            call = call.with_queue_limit(restriction.turn_limit(&request));
         }
 
         let script = Script::new(request, conn, call, on_claim_reply);

@@ -1,0 +1,204 @@
+//! Paces a client's waiters: gathers the facts for [admission](super::admission), and acts on it.
+
+use super::admission::{
+    Admission, AdmissionFacts, decide, entry_of, is_waiting_claim, waiting_clients,
+};
+use super::locks::Locks;
+use super::rtt::MIN_SAMPLES;
+use crate::engine::overload::Restriction;
+use crate::engine::{Event, Operation, Request};
+use crate::engines::record::store::{EditSupport, QueueLimit, RecordStore, Stored, text};
+use leasehold_core::table::Record;
+use std::time::Duration;
+
+/// More would make the record, and so each write, too large.
+const MAX_WAITERS_PER_WRITE: usize = 8;
+
+/// A store halves that chance for each of these counts of RTTs that fills a heartbeat interval.
+const SLOW_STORE_ROUND_TRIPS: [u32; 3] = [192, 96, 48];
+
+/// The round trips that a request must have left to measure the RTT, and to retry after a conflict.
+const SAMPLE_ROUND_TRIPS: u32 = 8;
+const RETRY_ROUND_TRIPS: u32 = 6;
+
+/// The first backoff lasts up to a read and a swap, less this, so that near stores hardly wait.
+const BACKOFF_REDUCTION: Duration = Duration::from_millis(10);
+const MIN_BACKOFF_LIMIT: Duration = Duration::from_micros(500);
+const MAX_BACKOFF_DOUBLINGS: usize = 5;
+
+impl<S: RecordStore> Locks<S> {
+    /// Returns how many waiters the queue admits.
+    fn queue_limit(&self, record: &Record, request: &Request) -> usize {
+        if self.store.limits_writes() {
+            // The heartbeats of more waiters would leave no writes for the holder.
+            return 1;
+        }
+
+        let writes = S::QUEUE_LIMIT.len_for(self.rtt.estimate(), request.terms.place_margin);
+        if record.places.len() < writes || !self.edits_waiters(record) {
+            return writes;
+        }
+
+        // A client refreshes its entries with one edit.
+        let per_client = record.places.len() / waiting_clients(record).len();
+        writes * per_client.min(MAX_WAITERS_PER_WRITE)
+    }
+
+    fn edits_waiters(&self, record: &Record) -> bool {
+        self.edit_support == EditSupport::HoldersAndWaiters && record.capacity > 1
+    }
+
+    /// True if the caller should read the record again to measure the RTT: the queue looks too full
+    /// for this waiter, but the limit rests on too few samples.
+    pub(crate) fn needs_sample(&self, record: &Record, request: &Request) -> bool {
+        let rtt = self.rtt.estimate();
+        let samples = self.rtt.samples();
+        let limit = if samples == 0 {
+            QueueLimit::MIN_LEN
+        } else {
+            self.queue_limit(record, request)
+        };
+
+        let has_time = self.runtime.now() + rtt * SAMPLE_ROUND_TRIPS < request.deadline;
+        samples < MIN_SAMPLES
+            && is_waiting_claim(request)
+            && record.places.len() >= limit
+            && has_time
+    }
+
+    /// True if this request must not join the queue without knowing its length.
+    pub(super) fn must_read_first(&self, request: &Request) -> bool {
+        is_waiting_claim(request) && self.restriction(request).is_some()
+    }
+
+    pub(super) fn restriction(&self, request: &Request) -> Option<Restriction> {
+        let now = self.runtime.now();
+        self.claims.events.restriction(request.claim, now)
+    }
+
+    pub(super) fn only_polls(&self, request: &Request) -> bool {
+        self.restriction(request)
+            .is_some_and(|restriction| restriction.turn_limit(request) == 0)
+    }
+
+    /// Decides whether a waiting claim may join the queue or refresh its entry, and records that.
+    pub(super) fn admit(&self, record: &Record, stored: &Stored, request: &Request) -> bool {
+        let limit = self.queue_limit(record, request);
+        let mut claims = self.claims.open();
+        let Some(open) = claims.get_mut(&request.claim) else {
+            return record.waiters_before(stored.now, request.claim) < limit;
+        };
+
+        let restriction = self.restriction(request);
+        let facts = AdmissionFacts {
+            limit,
+            max_len: S::QUEUE_LIMIT.max_len,
+            turn_limit: restriction.map(|restriction| restriction.turn_limit(request)),
+            joins_blindly: self.edits_waiters(record),
+            is_outside: open.is_outside_queue(),
+        };
+        let is_admitted = match decide(record, stored, request, facts) {
+            Admission::Admitted => true,
+            Admission::Rejected => false,
+            Admission::Lottery { halvings } => self.wins_lottery(request, halvings),
+        };
+
+        if entry_of(record, stored.now, request).is_some() {
+            open.set_admitted(is_admitted);
+
+            // A client whose waiters are all outside the queue cannot report them. But some of
+            // those join as latecomers, which takes the queue beyond its limit.
+            if record.places.len() > limit || record.places.len() >= facts.max_len {
+                let marks = &self.claims.events.monitoring().overload_marks;
+                marks.mark(&request.resource, self.runtime.now());
+            }
+        } else if !is_admitted {
+            // A claim that outlasts its restriction joins as a new one would, without the lottery.
+            open.set_admitted(restriction.is_some());
+            open.requested_at = None;
+        }
+        is_admitted
+    }
+
+    /// True with a chance of 1 in 2^`halvings`, or less on a slow store.
+    fn wins_lottery(&self, request: &Request, halvings: usize) -> bool {
+        let rtt = self.rtt.estimate();
+        let is_slow = |trips: &u32| rtt * *trips >= request.terms.place_margin;
+        let slowness = SLOW_STORE_ROUND_TRIPS.into_iter().filter(is_slow).count();
+        self.runtime
+            .random()
+            .is_multiple_of(1 << (halvings + slowness))
+    }
+
+    /// Lets this client's oldest waiters outside join a queue that is running empty. They all poll
+    /// at the same time, so the lock would otherwise be idle until then.
+    pub(super) fn refill_queue(&self, release: &Request) {
+        let mut locks = self.claims.locks();
+        if !locks.has_outside_waiters(&release.resource) {
+            return;
+        }
+
+        let cached = locks.cached(&release.resource, self.runtime.now());
+        let is_full = cached.is_some_and(|cached| {
+            let mut record = text::read(&cached.stored).unwrap_or_default();
+            record
+                .places
+                .retain(|entry| entry.end.since(cached.stored.now) >= entry.margin);
+            record.places.len() >= self.queue_limit(&record, release)
+        });
+        if is_full {
+            return;
+        }
+
+        // One replaces the claim that has left, and the second lets the queue grow.
+        let woken = [(); 2].map(|()| locks.pop_outside_waiter(&release.resource));
+        drop(locks);
+
+        for claim in woken.into_iter().flatten() {
+            if let Some(open) = self.claims.open().get_mut(&claim) {
+                open.set_admitted(true);
+                // Its request must read the record, and not append to it.
+                open.requested_at = None;
+            }
+            self.claims.events.send(Event::AskAgain(claim));
+        }
+    }
+
+    /// True if a request that has had a conflict has no time for another attempt.
+    pub(crate) fn is_out_of_time(&self, request: &Request) -> bool {
+        self.runtime.now() + self.rtt.estimate() * RETRY_ROUND_TRIPS > request.deadline
+    }
+
+    /// True if these requests should pause after a conflict, so that the holders can write. Only
+    /// claims that `record` has not granted pause. They do not if time is short, or if a renewal of
+    /// this client for the same lock is waiting behind them.
+    pub(crate) fn should_back_off(&self, requests: &[Request], record: &Record) -> bool {
+        let holds = |request: &Request| record.holds.iter().any(|hold| hold.claim == request.claim);
+        let is_claim = |request: &Request| matches!(request.operation, Operation::Claim(_));
+
+        requests
+            .iter()
+            .all(|request| is_claim(request) && !holds(request))
+            && !self.is_out_of_time(&requests[0])
+            && !self.claims.locks().is_renewing(&requests[0].resource)
+    }
+
+    /// Records whether a claim's renewal is pending. Ignores other requests.
+    pub(crate) fn set_renewing(&self, request: &Request, is_renewing: bool) {
+        if matches!(request.operation, Operation::Renew { .. }) {
+            self.claims
+                .locks()
+                .set_renewing(&request.resource, request.claim, is_renewing);
+        }
+    }
+
+    /// Returns a random delay after a conflict, during which the holders can write.
+    pub(crate) fn backoff(&self, attempt: usize, request: &Request) -> Duration {
+        let base = (self.rtt.estimate() * 2).saturating_sub(BACKOFF_REDUCTION);
+        let max_delay = base.max(MIN_BACKOFF_LIMIT) * (1 << attempt.min(MAX_BACKOFF_DOUBLINGS));
+
+        // The retry needs time before the deadline too.
+        let max_delay = max_delay.min(request.deadline.since(self.runtime.now()) / 3);
+        max_delay / 1000 * (self.runtime.random() % 1000) as u32
+    }
+}
