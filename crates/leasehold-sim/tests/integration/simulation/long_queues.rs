@@ -115,3 +115,57 @@ fn long_queue_of_a_few_clients_keeps_its_order() {
     attempts.sort_by_key(|attempt| attempt.granted().unwrap());
     assert!(attempts.is_sorted_by_key(|attempt| attempt.started));
 }
+
+#[test]
+fn distance_does_not_shorten_an_edited_queue() {
+    const ALL: LockKind = LockKind::Permits(2);
+
+    for store in [StoreKind::Redis, StoreKind::Database] {
+        let mut scenario = Scenario::new(store, MS * 60);
+        scenario.add_host(
+            Host::default(),
+            [Job::new(ALL, Duration::ZERO, SECOND * 22)],
+        );
+        for number in 0..25 {
+            let start = SECOND + MS * 400 * number;
+            scenario.add_host(Host::default(), [Job::new(ALL, start, MS)]);
+        }
+
+        let attempts = run(&scenario).attempts;
+
+        assert!(
+            attempts.is_sorted_by_key(|attempt| attempt.granted().unwrap()),
+            "{store:?}"
+        );
+    }
+}
+
+fn slow_commits() -> Scenario {
+    Scenario {
+        commit_latency: MS * 60,
+        isolates_commits: true,
+        ..Scenario::new(StoreKind::Database, MS)
+    }
+}
+
+#[test]
+fn with_slow_commits_a_full_queue_gets_no_more_writes() {
+    let writes_with = |late_waiters: u32| {
+        let mut scenario = slow_commits();
+        let holder = Job::new(LockKind::Permits(2), Duration::ZERO, SECOND * 25);
+        scenario.add_host(Host::default(), [holder]);
+        for number in 1..=10 {
+            scenario.add_host(Host::default(), [Job::new(PERMIT, MS * 300 * number, MS)]);
+        }
+        scenario.jobs.extend((0..late_waiters).map(|number| Job {
+            host: 1,
+            timeout: Some(MS * 400),
+            ..Job::new(PERMIT, SECOND * 12 + MS * 500 * number, MS)
+        }));
+        run(&scenario).writes.total
+    };
+
+    let [without, with] = [0, 20].map(writes_with);
+
+    assert!(with < without + 10, "{with} against {without}");
+}

@@ -42,11 +42,11 @@ impl Contention {
     }
 }
 
-/// When each lock was last found in use by another claim.
+/// A set that forgets each lock after a while.
 #[derive(Debug, Default)]
-pub(super) struct SharedLocks(Mutex<FxHashMap<ResourceName, Instant>>);
+pub(super) struct RecentLocks(Mutex<FxHashMap<ResourceName, Instant>>);
 
-impl SharedLocks {
+impl RecentLocks {
     const TTL: Duration = Duration::from_secs(60);
     const MAX_LEN: usize = 4096;
 
@@ -57,6 +57,10 @@ impl SharedLocks {
             locks.clear();
         }
         locks.insert(name.clone(), now);
+    }
+
+    pub(super) fn remove(&self, name: &ResourceName) {
+        self.0.locked().remove(name);
     }
 
     pub(super) fn contains(&self, name: &ResourceName, now: Instant) -> bool {

@@ -14,6 +14,10 @@ use std::time::Duration;
 /// More would make the record, and so each write, too large.
 const MAX_WAITERS_PER_WRITE: usize = 8;
 
+/// If fewer commits fit into a heartbeat interval, no claim joins a long queue without a read.
+const SLOW_COMMITS: u32 = 150;
+const LONG_QUEUE_LEN: usize = 8;
+
 /// A store halves that chance for each of these counts of RTTs that fills a heartbeat interval.
 const SLOW_STORE_ROUND_TRIPS: [u32; 3] = [192, 96, 48];
 
@@ -34,14 +38,19 @@ impl<S: RecordStore> Locks<S> {
             return 1;
         }
 
-        let writes = S::QUEUE_LIMIT.len_for(self.rtt.estimate(), request.terms.place_margin);
+        let heartbeat = request.terms.place_margin;
+        let writes = S::QUEUE_LIMIT.len_for(self.rtt.estimate(), heartbeat);
         if record.places.len() < writes || !self.edits_waiters(record) {
             return writes;
         }
 
         // A client refreshes its entries with one edit.
         let per_client = record.places.len() / waiting_clients(record).len();
-        writes * per_client.min(MAX_WAITERS_PER_WRITE)
+        let per_write = per_client.min(MAX_WAITERS_PER_WRITE);
+
+        // Edits do not conflict, so the way to the store takes none of the record's time.
+        let commits = QueueLimit::edits_for(self.rtt.commit_time(), heartbeat);
+        (writes * per_write).max(QueueLimit::MAX_DISTANT_LEN.min(commits * per_write))
     }
 
     fn edits_waiters(&self, record: &Record) -> bool {
@@ -68,7 +77,16 @@ impl<S: RecordStore> Locks<S> {
 
     /// True if this request must not join the queue without knowing its length.
     pub(super) fn must_read_first(&self, request: &Request) -> bool {
-        is_waiting_claim(request) && self.restriction(request).is_some()
+        let may_flood = self.has_slow_commits(request)
+            && self
+                .long_queues
+                .contains(&request.resource, self.runtime.now());
+        is_waiting_claim(request) && (may_flood || self.restriction(request).is_some())
+    }
+
+    /// True if writes beyond the queue limit would pile up behind the lock of the record's row.
+    fn has_slow_commits(&self, request: &Request) -> bool {
+        S::HAS_COSTLY_EDITS && self.rtt.commit_time() * SLOW_COMMITS > request.terms.place_margin
     }
 
     pub(super) fn restriction(&self, request: &Request) -> Option<Restriction> {
@@ -83,6 +101,14 @@ impl<S: RecordStore> Locks<S> {
 
     /// Decides whether a waiting claim may join the queue or refresh its entry, and records that.
     pub(super) fn admit(&self, record: &Record, stored: &Stored, request: &Request) -> bool {
+        let now = self.runtime.now();
+        let is_long = self.edits_waiters(record) && record.places.len() >= LONG_QUEUE_LEN;
+        if is_long {
+            self.long_queues.insert(&request.resource, now);
+        } else {
+            self.long_queues.remove(&request.resource);
+        }
+
         let limit = self.queue_limit(record, request);
         let mut claims = self.claims.open();
         let Some(open) = claims.get_mut(&request.claim) else {
@@ -94,7 +120,11 @@ impl<S: RecordStore> Locks<S> {
             limit,
             max_len: S::QUEUE_LIMIT.max_len,
             turn_limit: restriction.map(|restriction| restriction.turn_limit(request)),
-            joins_blindly: self.edits_waiters(record),
+            harmless_len: restriction.map_or(0, |restriction| {
+                restriction.harmless_len(self.rtt.estimate(), now)
+            }),
+            joins_blindly: self.edits_waiters(record)
+                && !(is_long && self.has_slow_commits(request)),
             is_outside: open.is_outside_queue(),
         };
         let is_admitted = match decide(record, stored, request, facts) {
@@ -110,7 +140,7 @@ impl<S: RecordStore> Locks<S> {
             // those join as latecomers, which takes the queue beyond its limit.
             if record.places.len() > limit || record.places.len() >= facts.max_len {
                 let marks = &self.claims.events.monitoring().overload_marks;
-                marks.mark(&request.resource, self.runtime.now());
+                marks.mark(&request.resource, now);
             }
         } else if !is_admitted {
             // A claim that outlasts its restriction joins as a new one would, without the lottery.

@@ -14,6 +14,9 @@ impl QueueLimit {
     /// No store is so slow that it admits fewer.
     pub(crate) const MIN_LEN: usize = 2;
 
+    /// Beyond this length, each edit costs the server too much time to ignore the distance.
+    pub(crate) const MAX_DISTANT_LEN: usize = 300;
+
     /// For databases. A record has about 170 bytes for each waiter.
     pub(crate) const DATABASE: QueueLimit = QueueLimit {
         trips_per_waiter: 4,
@@ -40,6 +43,21 @@ impl QueueLimit {
         let min_len = trips_in(Duration::from_secs(1)).clamp(Self::MIN_LEN as u128, 8);
         (trips_in(heartbeat / self.trips_per_waiter).max(min_len) as usize).min(self.max_len)
     }
+
+    /// Returns how many edits a heartbeat interval has room for. This equals a database's
+    /// `len_for` at 400 and at 100 commits per interval, but falls gradually between them.
+    pub(crate) fn edits_for(commit: Duration, heartbeat: Duration) -> usize {
+        let len_for = |commit| Self::DATABASE.len_for(commit, heartbeat);
+        let [fast, slow] = [heartbeat / 400, heartbeat / 100];
+        if commit <= fast || commit >= slow {
+            return len_for(commit);
+        }
+
+        // Each waiter's share of the interval grows linearly.
+        let slowness = (commit - fast).div_duration_f64(slow - fast);
+        let share = (1.0 - slowness) / len_for(fast) as f64 + slowness / len_for(slow) as f64;
+        share.recip() as usize
+    }
 }
 
 #[cfg(test)]
@@ -55,5 +73,14 @@ mod tests {
 
         assert_eq!(lengths(QueueLimit::DATABASE, 2000), [1000, 25, 8, 4]);
         assert_eq!(lengths(QueueLimit::HTTP, 7500), [32, 32, 15, 4]);
+    }
+
+    #[test]
+    fn limit_of_edits_falls_gradually() {
+        let ms = Duration::from_millis;
+
+        let limits = [5, 6, 10, 19, 20].map(|commit| QueueLimit::edits_for(ms(commit), ms(2000)));
+
+        assert_eq!(limits, [1000, 277, 71, 26, 25]);
     }
 }

@@ -329,6 +329,10 @@ impl Connection {
         Duration::from_micros(self.0.tolerance_us.load(Ordering::Relaxed))
     }
 
+    pub(crate) fn round_trip(&self) -> Duration {
+        Duration::from_micros(self.0.tolerance_us.load(Ordering::Relaxed) / 4)
+    }
+
     /// Sets the tolerance to four times `round_trip`, for which the handshake times its login.
     pub(crate) fn set_round_trip(&self, round_trip: Duration) {
         self.0.tolerance_us.store(
