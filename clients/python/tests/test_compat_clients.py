@@ -124,8 +124,9 @@ def test_a_prefix_may_appear_later(app: Application) -> None:
 
 
 @pytest.mark.parametrize("style", STYLES)
-def test_a_selected_database_admits_one_holder(style: str, server: Server) -> None:
-    with Application(style, server.port, single_connection_client=True) as app:
+@pytest.mark.parametrize("is_single", [True, False])
+def test_a_selected_database_admits_one_holder(style: str, is_single: bool, server: Server) -> None:
+    with Application(style, server.port, single_connection_client=is_single) as app:
         app.call(app.client.select, 1)
 
         with warns_once("another database"):

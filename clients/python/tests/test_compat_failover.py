@@ -70,7 +70,7 @@ def app(request: pytest.FixtureRequest, sentinel: Sentinel) -> Iterator[Applicat
 
 @pytest.fixture
 def unchecked_grants(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With a timeout of 30 s, `acquire` does not use the client, even on a slow machine."""
+    """With a timeout of 30 s, only the first `acquire` uses the client, even on a slow machine."""
     monkeypatch.setattr(_waiter, "_PROMPT_GRANT_LIMIT", math.inf)
 
 
@@ -78,6 +78,12 @@ def fill_pool(app: Application) -> None:
     pool = app.client.connection_pool
     for connection in [app.call(pool.get_connection) for _ in range(4)]:
         app.call(pool.release, connection)
+
+
+def use_first_lock(app: Application) -> None:
+    lock = app.lock("first", timeout=30)
+    assert app.call(lock.acquire)
+    app.call(lock.release)
 
 
 def pin_connection(app: Application) -> None:
@@ -112,8 +118,12 @@ def test_a_lock_follows_sentinel(
 
 
 @pytest.mark.usefixtures("unchecked_grants")
-def test_an_extension_follows_sentinel(app: Application, sentinel: Sentinel, new: Server) -> None:
+def test_an_extension_follows_sentinel(
+    app: Application, sentinel: Sentinel, old: Server, new: Server
+) -> None:
+    use_first_lock(app)
     sentinel.switch(new.port)
+    move_agent(old)
     lock = app.lock("a", timeout=30)
     assert app.call(lock.acquire)
 
@@ -225,9 +235,11 @@ def test_a_switch_fails_until_the_client_reconnects(
 
 @pytest.mark.usefixtures("unchecked_grants")
 def test_a_waiter_on_the_old_primary_ends_no_hold(
-    proxied: Application, proxy: Proxy, new: Server
+    proxied: Application, proxy: Proxy, old: Server, new: Server
 ) -> None:
+    use_first_lock(proxied)
     proxy.target = new.port
+    move_agent(old)
     holder = proxied.lock("a", timeout=30, thread_local=False)
     assert proxied.call(holder.acquire)
 
@@ -236,6 +248,44 @@ def test_a_waiter_on_the_old_primary_ends_no_hold(
     assert new.admin.get("a") == holder.local.token
     proxied.call(holder.release)
     assert not new.admin.exists("a")
+
+
+def test_a_connection_class_may_choose_its_server(old: Server, new: Server) -> None:
+    class Rerouted(redis.Connection):
+        def __init__(self, **options: Any) -> None:
+            options["port"] = new.port
+            super().__init__(**options)  # type: ignore[no-untyped-call]
+
+    pool = redis.ConnectionPool(Rerouted, host="127.0.0.1", port=old.port)
+
+    with redis.Redis.from_pool(pool) as client, Lock(client, "a", blocking=False):
+        assert new.admin.exists("a")
+
+
+def test_a_custom_pool_takes_no_lock_on_the_old_primary(
+    proxy: Proxy, old: Server, new: Server
+) -> None:
+    class Metered(redis.ConnectionPool):
+        pass
+
+    with redis.Redis.from_pool(Metered(host="127.0.0.1", port=proxy.port)) as client:
+        with Lock(client, "a"):
+            proxy.target = new.port
+        move_agent(old)
+
+        with pytest.raises(redis.ConnectionError, match="different Redis servers"):
+            Lock(client, "a").acquire(blocking_timeout=LIMIT)
+
+
+@pytest.mark.usefixtures("unchecked_grants")
+def test_a_release_takes_no_other_database_for_an_old_primary(proxied: Application) -> None:
+    use_first_lock(proxied)
+    proxied.call(proxied.client.select, 1)
+    lock = proxied.lock("a", timeout=30, thread_local=False)
+    assert proxied.call(lock.acquire)
+
+    with pytest.raises(redis.exceptions.LockNotOwnedError):
+        proxied.call(lock.release)
 
 
 def test_a_pool_with_two_servers_is_no_prefix(proxy: Proxy, old: Server, new: Server) -> None:

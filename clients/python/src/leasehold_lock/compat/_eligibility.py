@@ -79,6 +79,13 @@ def is_stock(client: Any) -> bool:
 
     Any other code may add a prefix or choose another server, or may only trace the commands.
     """
+    # A client with a single connection may have selected another database.
+    is_pooled = getattr(client, "connection", None) is None
+    return has_stock_methods(client) and is_pooled and has_stock_connections(client)
+
+
+def has_stock_methods(client: Any) -> bool:
+    """Return whether the methods through which a lock writes are redis-py's own."""
     for name in _LOCK_METHODS:
         method = getattr(client, name, None)
         # Proxies, such as those of instrumentation, can deceive `isinstance`.
@@ -86,9 +93,7 @@ def is_stock(client: Any) -> bool:
             return False
         if not _is_stock_function(method.__func__):
             return False
-
-    # A client with a single connection may have selected another database.
-    return getattr(client, "connection", None) is None and has_stock_connections(client)
+    return True
 
 
 def has_stock_connections(client: Any) -> bool:

@@ -23,7 +23,7 @@ from .._hold import Hold
 from .._lease import LOST
 from .._protocol import RESPONSE_TIMEOUT, encode, now
 from . import _scripts as scripts
-from ._clients import uses_sentinel
+from ._clients import options_of, uses_sentinel
 from ._transports import Transport
 
 LOCK_DELAY_MS = 1
@@ -161,6 +161,11 @@ class Grant:
             self._has_client_seen_key = True
         return has_key
 
+    async def locate(self, transport: Transport) -> int:
+        """Return the result of `LOCATE`, which explains why a client has missed the key."""
+        database = options_of(transport.client).get("db") or 0
+        return int(await transport.run_script(scripts.LOCATE, self.value, transport.key, database))
+
     def _is_open(self) -> bool:
         return not (self._is_releasing or self.hold.is_closed) and now() < self.hold.ends()
 
@@ -176,15 +181,17 @@ class Grant:
             # Ask first: if the agent cannot confirm its release, it retries in the background, and
             # a missing key no longer shows whether the lock was lost.
             was_owned = await self.is_owned(transport)
-            was_open = self._is_open()
+            may_be_on_old_primary = False
+            if self._is_open() and not self._has_client_seen_key:
+                may_be_on_old_primary = await self.locate(transport) != scripts.KEY_IS_CHANGED
             self._is_releasing = True
             await transport.release(self.hold)
 
             if not self._is_release_confirmed():
                 await transport.evaluate(scripts.DELETE, self.value)
-            elif not self._has_client_seen_key:
-                # The agent had the key, so the client has asked an old primary or another database.
-                was_owned = was_open
+            elif may_be_on_old_primary:
+                # The agent has found the key, so it was not lost.
+                was_owned = True
             return was_owned
         except BaseException:
             self._can_retry_release = was_owned

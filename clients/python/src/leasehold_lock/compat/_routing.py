@@ -11,7 +11,8 @@ import redis.asyncio
 from redis import exceptions
 
 from . import _scripts as scripts
-from ._eligibility import Ineligible
+from ._clients import uses_sentinel
+from ._eligibility import Ineligible, has_stock_connections, has_stock_methods
 from ._stores import Store
 from ._transports import AsyncTransport, Transport
 
@@ -34,17 +35,25 @@ async def script_finds_written_key(test: Transport) -> bool:
     return False
 
 
-async def bypasses_own_pool(transport: Transport, store: Store, value: bytes) -> bool:
+async def chooses_another_server(transport: Transport, store: Store, value: bytes) -> bool:
+    """Return whether a client misses a grant by its own routing, and not through a failover."""
+    client = transport.client
+    may_shard = not has_stock_methods(client)
+    is_pooled = hasattr(client, "connection_pool") and getattr(client, "connection", None) is None
+    if may_shard and is_pooled and await _bypasses_own_pool(transport, store, value):
+        return True
+
+    # Here the pool cannot serve as a control. But an old primary has served agents before.
+    if (may_shard and not is_pooled) or not has_stock_connections(client):
+        return not uses_sentinel(client) and await transport.evaluate(scripts.HAS_SERVED_NO_AGENT)
+    return False
+
+
+async def _bypasses_own_pool(transport: Transport, store: Store, value: bytes) -> bool:
     """Return whether the client's pool finds a grant that the client misses, as with sharding."""
     client = transport.client
-    pool = getattr(client, "connection_pool", None)
-
-    # A single connection may lead to an old primary, while the pool opens one to the new primary.
-    if pool is None or getattr(client, "connection", None) is not None:
-        return False
-
     stock_class = redis.asyncio.Redis if isinstance(transport, AsyncTransport) else redis.Redis
-    direct = type(transport)(stock_class(connection_pool=pool), transport.name)
+    direct = type(transport)(stock_class(connection_pool=client.connection_pool), transport.name)
     rounds = 1 if type(client) in store.routing_kinds else _ROUNDS
 
     for reads in range(1, rounds + 1):

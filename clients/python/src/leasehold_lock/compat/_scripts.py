@@ -35,6 +35,9 @@ Returns `KEY_IS_CHANGED` if the client sent another key than ARGV[2], or if the 
 database ARGV[3] and the client has selected another. A script's `SELECT` ends with the script.
 """
 
+HAS_SERVED_NO_AGENT = r"return redis.pcall('EXISTS', '\1token') == 0 and 1 or 0"
+"""Looks for the token counter, which every agent writes when it connects."""
+
 PROBE = f"""\
 if KEYS[1] ~= ARGV[1] then return {KEY_IS_CHANGED} end
 local exists = redis.call('EXISTS', KEYS[1])

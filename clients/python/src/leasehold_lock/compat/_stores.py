@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import Any, NoReturn
+from weakref import WeakSet
 
 from .._locks import Locks, connect
 from .._pool import Pool
@@ -27,6 +28,8 @@ class Store:
         """The classes of clients that were seen to leave keys unchanged."""
         self.routing_kinds: set[type] = set()
         """The classes of clients that were seen to send keys to other servers."""
+        self.tested_pools: WeakSet[object] = WeakSet()
+        """The pools, or clients of a Cluster, that have found the key of a grant."""
 
         self._provider = provider
         self._locks: Locks | None = None

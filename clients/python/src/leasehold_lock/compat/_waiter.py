@@ -22,7 +22,7 @@ from . import _scripts as scripts
 from ._clients import options_of, uses_sentinel
 from ._eligibility import Ineligible, has_stock_connections, is_stock
 from ._grants import LOCK_DELAY_MS, Grant
-from ._routing import bypasses_own_pool, script_finds_written_key
+from ._routing import chooses_another_server, script_finds_written_key
 from ._stores import store_of
 from ._transports import Transport
 
@@ -221,11 +221,10 @@ class Waiter:
     async def _discard_missing(self, grant: Grant) -> None:
         """Release a grant whose key the client does not find. Raise unless the key was lost."""
         transport = self._transport
-        database = options_of(transport.client).get("db") or 0
-        result = await transport.run_script(scripts.LOCATE, grant.value, transport.key, database)
+        result = await grant.locate(transport)
         is_elsewhere = result == scripts.KEY_IS_CHANGED
-        if not result and not self._is_stock:
-            is_elsewhere = await bypasses_own_pool(transport, self._store, grant.value)
+        if not result:
+            is_elsewhere = await chooses_another_server(transport, self._store, grant.value)
         was_in_store = await grant.discard(transport)
 
         # A missing key alone does not justify redis-py's lock: the client may still be connected to
@@ -310,7 +309,16 @@ class Waiter:
             return await grant.evaluate(self._transport, scripts.SET_EXPIRY, expiry_ms)
 
         # A prefix or a server may depend on the name or the caller, so each grant is checked.
-        return self._is_stock or await grant.evaluate(self._transport, scripts.HAS_VALUE)
+        if not self._is_stock:
+            return await grant.evaluate(self._transport, scripts.HAS_VALUE)
+
+        # Any other client may have called `select()`, which one check of its pool reveals.
+        client = self._transport.client
+        pool = getattr(client, "connection_pool", client)
+        tested = self._store.tested_pools
+        if pool not in tested and await grant.evaluate(self._transport, scripts.HAS_VALUE):
+            tested.add(pool)
+        return pool in tested
 
     async def _wait_for_failover(self, error: _OtherServer) -> None:
         """Raise an error of redis-py, unless the client may soon reach the agent's server."""
