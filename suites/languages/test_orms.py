@@ -11,7 +11,8 @@ from typing import Any
 import psycopg
 import pytest
 
-from leasehold_lock import Database, Held, InvalidRequest, Locks, Lost, _protocol
+from leasehold_lock import Database, Fence, Held, InvalidRequest, Locks, Lost, _protocol
+from leasehold_lock._fence_steps import rewrite_on_mysql
 from orms.bank import LARGEST_TOKEN, Bank
 from orms.layers import (
     DATABASE_SQL,
@@ -532,6 +533,18 @@ def test_python_warns_of_a_repeated_fence_only_if_stale(
         cursor.execute("SELECT token FROM leasehold_fence")
         assert cursor.fetchone() == (held.token + 1,)
         assert "do not catch its errors" in caplog.text
+
+
+def test_python_interrupted_rewrite_admits_no_older_holder(url_of: UrlOf) -> None:
+    bank = Bank(url_of("mariadb"))
+    bank.reset()
+    bank.record_holder(LOCK, 8)
+
+    bank.query(next(rewrite_on_mysql(LOCK, Fence(8, "0" * 32))))
+
+    assert bank.tokens() == {LOCK: 7}
+    with pytest.raises(Exception, match="a_newer_holder_has_written"):
+        bank.record_holder(LOCK, 7)
 
 
 def test_python_reports_a_rollback_on_mariadb(

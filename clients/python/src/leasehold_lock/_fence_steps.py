@@ -226,10 +226,11 @@ def succeeds(statement: str) -> Steps[bool]:
 
 def rewrite_on_mysql(name: str, fence: Fence) -> Steps[object]:
     """Write a fence again, so that MySQL counts its row unless a newer holder has written."""
-    # Even if the second statement never runs, the row rejects every older holder: the only one
-    # that can have the lowered token has another claim.
+    # Even if the second statement never runs, the row rejects every older holder. After a local
+    # hand-off, the holder of the lowered token has this claim too, so the claim is cleared.
     yield (
-        f"UPDATE leasehold_fence SET token = token - 1 WHERE resource = {_literal('mysql', name)} "
+        "UPDATE leasehold_fence SET token = token - 1, claim = '' "
+        f"WHERE resource = {_literal('mysql', name)} "
         f"AND token = {fence.token:d} AND claim = _ascii {_literal('mysql', fence.claim)} "
         "AND token > 1"
     )
