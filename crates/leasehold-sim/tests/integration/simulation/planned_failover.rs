@@ -70,7 +70,7 @@ fn clients_that_start_during_failover_keep_their_locks() {
 
 #[test]
 fn new_clients_acquire_while_a_failover_is_stuck() {
-    for timeout in [Duration::ZERO, MS * 500] {
+    for timeout in [Duration::ZERO, MS * 50, MS * 500] {
         let mut scenario = sentinel(0);
         let run = |start| Job {
             timeout: Some(timeout),

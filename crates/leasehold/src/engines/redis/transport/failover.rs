@@ -9,7 +9,7 @@ use super::config::{Address, Target};
 use super::connection::{Connection, DeadlineWatch};
 use super::handshake::{hello_field, open_authenticated};
 use super::script::single_reply;
-use crate::runtime::Unpoisoned;
+use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
 use leasehold_wire::Reply;
 use redis::cmd;
@@ -155,6 +155,17 @@ impl FailoverTracker {
             .failover
             .take_if(|failover| failover.is_new_primary(&server));
         state.connected_to = Some(server);
+    }
+
+    /// Waits briefly until a failover proves to be real or stuck. A new client does this while it
+    /// connects, so that a stuck one does not use up the timeout of its first acquire.
+    pub(super) async fn wait_for_verdict(&self, runtime: &Runtime) {
+        let deadline = runtime.now() + MISSED_PROMOTION_TIMEOUT + ROLE_POLL_INTERVAL * 2;
+        let is_undecided = |failover: Failover| !failover.is_promoted && !failover.is_stuck;
+
+        while runtime.now() < deadline && self.current(runtime.now()).is_some_and(is_undecided) {
+            runtime.sleep(ROLE_POLL_INTERVAL).await;
+        }
     }
 
     /// Asks the selected replica for its role until it is promoted, or this failover is over.

@@ -165,6 +165,9 @@ impl Node {
             let _ = self.spawn_connection(ConnKind::Caller, true).await;
         }
 
+        if let Address::Sentinel(sentinels) = &self.target.address {
+            sentinels.failovers.wait_for_verdict(&self.runtime).await;
+        }
         Ok(())
     }
 
