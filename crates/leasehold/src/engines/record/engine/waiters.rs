@@ -1,7 +1,7 @@
 //! Paces a client's waiters: gathers the facts for [admission](super::admission), and acts on it.
 
 use super::admission::{
-    Admission, AdmissionFacts, decide, entry_of, is_waiting_claim, waiting_clients,
+    Admission, AdmissionFacts, decide, entry_of, is_long, is_waiting_claim, waiting_clients,
 };
 use super::locks::Locks;
 use super::rtt::MIN_SAMPLES;
@@ -16,7 +16,6 @@ const MAX_WAITERS_PER_WRITE: usize = 8;
 
 /// If fewer commits fit into a heartbeat interval, no claim joins a long queue without a read.
 const SLOW_COMMITS: u32 = 150;
-const LONG_QUEUE_LEN: usize = 8;
 
 /// A store halves that chance for each of these counts of RTTs that fills a heartbeat interval.
 const SLOW_STORE_ROUND_TRIPS: [u32; 3] = [192, 96, 48];
@@ -102,7 +101,7 @@ impl<S: RecordStore> Locks<S> {
     /// Decides whether a waiting claim may join the queue or refresh its entry, and records that.
     pub(super) fn admit(&self, record: &Record, stored: &Stored, request: &Request) -> bool {
         let now = self.runtime.now();
-        let is_long = self.edits_waiters(record) && record.places.len() >= LONG_QUEUE_LEN;
+        let is_long = self.edits_waiters(record) && is_long(record, stored.now);
         if is_long {
             self.long_queues.insert(&request.resource, now);
         } else {
