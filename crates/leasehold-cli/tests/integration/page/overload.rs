@@ -20,7 +20,7 @@ fn full_queue_is_shown_as_a_lower_bound() {
     proxy.set_delay(Duration::from_millis(100));
     let mut agent = Agent::start(&dir, &proxy.url());
 
-    for (name, callers) in [("quiet", 3), ("busy", 80)] {
+    for (name, callers) in [("quiet", 3), ("busy", 340)] {
         for _ in 0..callers {
             agent.send("acquire", json!({"name": name, "permits": [1, 2]}));
         }
