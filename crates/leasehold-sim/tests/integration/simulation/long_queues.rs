@@ -140,6 +140,25 @@ fn distance_does_not_shorten_an_edited_queue() {
     }
 }
 
+#[test]
+fn distant_holder_keeps_its_permit_while_edits_are_off() {
+    let mut scenario = Scenario::new(StoreKind::Redis, MS * 150);
+    let holder = Job::new(PERMIT, Duration::ZERO, SECOND * 40);
+    scenario.add_host(Host::default(), [holder]);
+    let mut cooldown = Job::new(PERMIT, Duration::ZERO, MS);
+    cooldown.options.min_hold = holder.work;
+    scenario.add_host(Host::default(), [cooldown]);
+    for number in 0..60 {
+        let waiter = Job {
+            timeout: Some(SECOND * 35 - MS * 400 * number),
+            ..Job::new(PERMIT, SECOND + MS * 400 * number, MS)
+        };
+        scenario.add_host(Host::default(), [waiter]);
+    }
+
+    assert!(run(&scenario).attempts[0].granted().is_some());
+}
+
 fn slow_commits() -> Scenario {
     Scenario {
         commit_latency: MS * 60,

@@ -17,7 +17,7 @@ const MAX_WAITERS_PER_WRITE: usize = 8;
 /// If fewer commits fit into a heartbeat interval, no claim joins a long queue without a read.
 const SLOW_COMMITS: u32 = 150;
 
-/// A store halves that chance for each of these counts of RTTs that fills a heartbeat interval.
+/// Each of these counts of RTTs that fills a heartbeat interval halves a waiter's chance to join.
 const SLOW_STORE_ROUND_TRIPS: [u32; 3] = [192, 96, 48];
 
 /// The round trips that a request must have left to measure the RTT, and to retry after a conflict.
@@ -31,7 +31,7 @@ const MAX_BACKOFF_DOUBLINGS: usize = 5;
 
 impl<S: RecordStore> Locks<S> {
     /// Returns how many waiters the queue admits.
-    fn queue_limit(&self, record: &Record, request: &Request) -> usize {
+    fn queue_limit(&self, record: &Record, stored: &Stored, request: &Request) -> usize {
         if self.store.limits_writes() {
             // The heartbeats of more waiters would leave no writes for the holder.
             return 1;
@@ -47,6 +47,11 @@ impl<S: RecordStore> Locks<S> {
         let per_client = record.places.len() / waiting_clients(record).len();
         let per_write = per_client.min(MAX_WAITERS_PER_WRITE);
 
+        // While the record stays closed, as in a cooldown, each heartbeat can fail a holder's swap.
+        if !self.is_open(stored) && !self.may_open(record, stored.now, &stored.text) {
+            return writes * per_write;
+        }
+
         // Edits do not conflict, so the way to the store takes none of the record's time.
         let commits = QueueLimit::edits_for(self.rtt.commit_time(), heartbeat);
         (writes * per_write).max(QueueLimit::MAX_DISTANT_LEN.min(commits * per_write))
@@ -58,13 +63,13 @@ impl<S: RecordStore> Locks<S> {
 
     /// True if the caller should read the record again to measure the RTT: the queue looks too full
     /// for this waiter, but the limit rests on too few samples.
-    pub(crate) fn needs_sample(&self, record: &Record, request: &Request) -> bool {
+    pub(crate) fn needs_sample(&self, record: &Record, stored: &Stored, request: &Request) -> bool {
         let rtt = self.rtt.estimate();
         let samples = self.rtt.samples();
         let limit = if samples == 0 {
             QueueLimit::MIN_LEN
         } else {
-            self.queue_limit(record, request)
+            self.queue_limit(record, stored, request)
         };
 
         let has_time = self.runtime.now() + rtt * SAMPLE_ROUND_TRIPS < request.deadline;
@@ -76,10 +81,9 @@ impl<S: RecordStore> Locks<S> {
 
     /// True if this request must not join the queue without knowing its length.
     pub(super) fn must_read_first(&self, request: &Request) -> bool {
-        let may_flood = self.has_slow_commits(request)
-            && self
-                .long_queues
-                .contains(&request.resource, self.runtime.now());
+        let now = self.runtime.now();
+        let may_flood =
+            self.long_queues.contains(&request.resource, now) && self.has_slow_commits(request);
         is_waiting_claim(request) && (may_flood || self.restriction(request).is_some())
     }
 
@@ -108,7 +112,7 @@ impl<S: RecordStore> Locks<S> {
             self.long_queues.remove(&request.resource);
         }
 
-        let limit = self.queue_limit(record, request);
+        let limit = self.queue_limit(record, stored, request);
         let mut claims = self.claims.open();
         let Some(open) = claims.get_mut(&request.claim) else {
             return record.waiters_before(stored.now, request.claim) < limit;
@@ -173,7 +177,7 @@ impl<S: RecordStore> Locks<S> {
             record
                 .places
                 .retain(|entry| entry.end.since(cached.stored.now) >= entry.margin);
-            record.places.len() >= self.queue_limit(&record, release)
+            record.places.len() >= self.queue_limit(&record, &cached.stored, release)
         });
         if is_full {
             return;
