@@ -89,7 +89,7 @@ def test_the_credentials_provider_logs_in(start: Start, tmp_path: Path) -> None:
 
 def test_the_telemetry_page_exports_a_loss_and_a_trace(start: Start, url: str) -> None:
     port = free_port()
-    page = read("operations/telemetry.md").replace("(9464)", f"({port}, '127.0.0.1')")
+    page = read("operations/telemetry.md").replace("(9465)", f"({port}, '127.0.0.1')")
     before = """
         from opentelemetry import trace
         from opentelemetry.sdk.trace import TracerProvider
