@@ -70,10 +70,7 @@ fn render(template: &str, all: &[Measurement]) -> String {
             "{machine}",
             distinct(all, " and ", |one| one.conditions.machine.clone()),
         ),
-        (
-            "{build}",
-            distinct(all, ", and in part ", |one| one.conditions.build.clone()),
-        ),
+        ("{build}", builds(all)),
         ("{servers}", distinct(all, ", ", Measurement::server)),
     ];
 
@@ -99,6 +96,19 @@ fn distinct(all: &[Measurement], separator: &str, value: fn(&Measurement) -> Str
         }
     }
     values.join(separator)
+}
+
+/// Names the build of most parts, and each part that was measured again on another one.
+fn builds(all: &[Measurement]) -> String {
+    let names: Vec<&str> = all.iter().map(|one| &*one.conditions.build).collect();
+    let count = |build: &&str| names.iter().filter(|name| *name == build).count();
+    let usual = names.iter().copied().max_by_key(count).unwrap_or_default();
+
+    let mut text = usual.to_owned();
+    for one in all.iter().filter(|one| one.conditions.build != usual) {
+        text += &format!(". For `{}`, it was {}", one.name, one.conditions.build);
+    }
+    text
 }
 
 /// The single figures that the page's first paragraph and the READMEs quote.
@@ -211,22 +221,26 @@ fn sale_table(sales: &[&Measurement]) -> String {
     table::render(&rows)
 }
 
+/// The peers are Leasehold without timeouts and, if the store has one, the polled lock.
 fn timeout_table(sales: &[&Measurement]) -> String {
-    let mut rows = header(&["Lock", "Holds per second", "Ratio with timeouts"]);
+    let mut rows = header(&[
+        "Store",
+        "With timeouts, holds/s",
+        "Without, holds/s",
+        "Ratio",
+        "Polled lock, holds/s",
+        "Ratio",
+    ]);
     for sale in sales {
         let runs = &sale.cases[0];
-        for (index, name) in sale.contenders.iter().enumerate() {
-            let ratios = if index == OURS {
-                String::new()
-            } else {
-                with_range(&runs.ratios(index, |sample| sample.holds))
-            };
-            rows.push(vec![
-                format!("{}: {name}", sale.store.label()),
-                with_range(&runs.values(index, |sample| sample.holds)),
-                ratios,
-            ]);
+        let rate = |contender| with_range(&runs.values(contender, |sample| sample.holds));
+
+        let mut row = vec![sale.store.label().to_string(), rate(OURS)];
+        for peer in FIRST_PEER..sale.contenders.len() {
+            row.push(rate(peer));
+            row.push(with_range(&runs.ratios(peer, |sample| sample.holds)));
         }
+        rows.push(row);
     }
     table::render(&rows)
 }
@@ -393,6 +407,30 @@ mod tests {
         assert_eq!(page.matches(&["2.0 (0.50–3.0)"; 3].join("<br>")).count(), 7);
         assert_eq!(page.matches("2.0 (0.50–3.0)").count(), 76);
         assert!(!page.contains('{'), "{page}");
+    }
+
+    #[test]
+    fn timeout_table_has_one_row_per_store() {
+        let all: Vec<_> = plan::on_page().iter().map(measurement).collect();
+
+        let table = timeout_table(&named(&all, "timeouts/")).replace(' ', "");
+
+        let rows: Vec<&str> = table.lines().skip(2).collect();
+        let peer = "20(10–60)|2.0(0.50–3.0)";
+        assert_eq!(rows.len(), 4, "{table}");
+        assert_eq!(rows[0], format!("|Redis|30(20–60)|{peer}|{peer}|"));
+        assert_eq!(rows[3], format!("|etcd|30(20–60)|{peer}|||"));
+    }
+
+    #[test]
+    fn part_from_another_build_is_named() {
+        let mut all: Vec<_> = plan::on_page().iter().map(measurement).collect();
+        for one in &mut all {
+            one.conditions.build = "old".into();
+        }
+        all[0].conditions.build = "new".into();
+
+        assert_eq!(builds(&all), "old. For `sale/redis`, it was new");
     }
 
     #[test]
