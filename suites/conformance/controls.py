@@ -93,4 +93,5 @@ CONTROLS = [
     Control("failed_job_releases_by_default", "always_keeps", "a failed job was kept"),
     Control("retry_follows_a_dead_agent", "frees_without_worker", "the retry gave 'busy'"),
     Control("memory_clients_exclude_each_other", "agent_per_client", "acquire gave 'held'"),
+    Control("holder_is_named_after_its_program", "names_no_program", "is shown as 'leasehold"),
 ]

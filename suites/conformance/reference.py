@@ -281,7 +281,8 @@ class Client:
                 raise Refusal("unavailable", str(error)) from error
             # In version 1, `hello` fails while the store is down.
             version = 1 if bug("needs_the_store") else 2
-            hello = connection.ask("hello", {"version": version, "url": self._url})
+            name = {} if bug("names_no_program") else {"program": os.path.basename(__file__)}
+            hello = connection.ask("hello", {"version": version, "url": self._url, **name})
             hello.done.wait()
             if "error" in hello.answer:
                 connection.close()

@@ -58,6 +58,11 @@ class Rival:
             each["state"] for each in (await self._ask("inspect", name=name))["lock"]["holders"]
         ]
 
+    async def programs(self, name: str) -> list[str]:
+        """Return the programs of a lock's holders. Redis has them up to a second after a grant."""
+        holders = (await self._ask("inspect", name=name))["lock"]["holders"]
+        return [each["program"] for each in holders if each.get("program")]
+
     async def _ask(self, verb: str, **fields: object) -> Message:
         return _checked(await within(self._agent.ask(verb, **fields), f"no answer to {verb}"))
 

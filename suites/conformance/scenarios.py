@@ -712,3 +712,16 @@ async def memory_clients_exclude_each_other(stage: Stage) -> None:
     require(await other.result(), "busy", "while another client held the lock, acquire")
     await hold.release()
     await stage.acquire(new_client=True)
+
+
+@scenario(16)
+async def holder_is_named_after_its_program(stage: Stage) -> None:
+    """An operator inspects a held lock, and sees the client's program instead of the agent."""
+    await stage.acquire()
+    await until(lambda: stage.rival.programs(stage.name), "the holder has no program")
+
+    [shown] = await stage.rival.programs(stage.name)
+    expect(
+        shown in stage.program_names(),
+        f"the holder is shown as {shown!r}, not as the driver's executable, script or main class",
+    )

@@ -149,6 +149,16 @@ class Stage:
         if self._agent:
             await self._agent.wait()
 
+    def program_names(self) -> set[str]:
+        """Return the driver's possible names: its executable, script, jar or main class."""
+        words = list(self._program.command)
+
+        # A wrapper script has replaced itself with another command.
+        with suppress(OSError):
+            command_line = Path(f"/proc/{self.driver.pid}/cmdline").read_bytes()
+            words += command_line.decode(errors="replace").split("\0")
+        return {Path(word).name for word in words}
+
     def options(self, name: str | None = None) -> Message:
         """Return the fields of an `acquire` for this variant."""
         fields: Message = {"name": self.name if name is None else name, "kind": self._variant.kind}
