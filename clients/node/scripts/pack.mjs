@@ -36,14 +36,16 @@ function stage(folder, fields) {
   return folder;
 }
 
-// The checkout's manifest is private, and does not list the binary packages, so that `npm ci` works
-// before they are published. The packed manifest adds them.
-function stageClient(place) {
-  const binaries = Object.values(PLATFORMS).map((platform) => [
-    packageOf(platform),
-    manifest.version,
-  ]);
-  const fields = { ...manifest, optionalDependencies: Object.fromEntries(binaries) };
+// Since npm 11, `npm ci` fails if an optional dependency is neither installed nor in the registry.
+// So only a release, which publishes the binaries of all platforms, lists their packages. Users of
+// any other build install their platform's tarball themselves.
+function stageClient(place, binaries) {
+  const fields = { ...manifest };
+  const packed = new Set(binaries.map(({ platform }) => platform));
+  if (packed.size === Object.keys(PLATFORMS).length) {
+    const names = Object.values(PLATFORMS).map(packageOf);
+    fields.optionalDependencies = Object.fromEntries(names.map((name) => [name, manifest.version]));
+  }
   for (const key of ["private", "scripts", "devDependencies", "prettier"]) delete fields[key];
   const folder = stage(join(place, "client"), fields);
   for (const path of ["dist", "README.md"]) {
@@ -90,7 +92,10 @@ if (!directory || /^-|=/.test(directory)) refuse("the first argument must be a d
 const binaries = rest.map(parseBinary);
 const place = fs.mkdtempSync(join(tmpdir(), "leasehold-pack-"));
 try {
-  const folders = [stageClient(place), ...binaries.map((binary) => stageBinary(place, binary))];
+  const folders = [
+    stageClient(place, binaries),
+    ...binaries.map((binary) => stageBinary(place, binary)),
+  ];
   fs.mkdirSync(fromCaller(directory), { recursive: true });
   const options = ["--loglevel=warn", "--offline", "--pack-destination", fromCaller(directory)];
   // On Windows, `npm` is a batch file, which only a shell can start.

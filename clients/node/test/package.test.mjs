@@ -5,10 +5,20 @@ import fs from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { build } from "esbuild";
-import { installPacked, newFolder, PACKAGE, PROGRAM, run, script } from "./support.mjs";
+import {
+  install,
+  installPacked,
+  newFolder,
+  pack,
+  PACKAGE,
+  PROGRAM,
+  run,
+  script,
+} from "./support.mjs";
 
 // A wrapper stands in for the binary, since a debug build takes long to compress.
-const project = await installPacked(script(`exec '${PROGRAM}' "$@"`));
+const wrapper = script(`exec '${PROGRAM}' "$@"`);
+const project = await installPacked(wrapper);
 const BINARY_PACKAGE = `leasehold-lock-${process.platform}-${process.arch}`;
 const USE = `connect("memory:").using("a", (lock) => typeof lock.token)
   .then(console.log, (error) => console.log(error.name, error.message));`;
@@ -27,6 +37,27 @@ test("require finds the binary in its platform package", async () => {
 
   assert.equal(await node(file), "bigint");
 });
+
+for (const [command, platforms] of [
+  ["dist node", []],
+  ["dist", ["linux-x86_64", "linux-aarch64", "windows-x86_64"]],
+]) {
+  test(`npm ci reinstalls the tarballs of xtask ${command}`, async () => {
+    const offline = () => ["--offline", "--cache", newFolder()];
+    const cwd = await install(...offline(), ...(await pack(wrapper, platforms)));
+    const file = join(cwd, "main.cjs");
+    fs.writeFileSync(file, `const { connect } = require("leasehold-lock"); ${USE}`);
+
+    await run("npm", ["ci", "--prefix", cwd, "--no-audit", ...offline()], { cwd });
+
+    assert.equal(await node(file), "bigint");
+    // Only npm 11 rejects a lock file that lacks an optional dependency.
+    const { packages } = JSON.parse(fs.readFileSync(join(cwd, "package-lock.json"), "utf8"));
+    for (const name in packages["node_modules/leasehold-lock"].optionalDependencies) {
+      assert(packages[`node_modules/${name}`], `the lock file lacks ${name}`);
+    }
+  });
+}
 
 test("import gives the same classes as require", async () => {
   const file = write(

@@ -216,13 +216,28 @@ export async function runConformance(options = [], runtime = [process.execPath])
   return report.split("\n").at(-1);
 }
 
-/** Packs the package with `binary`, and returns the paths of the tarballs. */
-export async function pack(binary) {
+const RELEASE_PLATFORMS = [
+  "linux-x86_64",
+  "linux-aarch64",
+  "macos-x86_64",
+  "macos-aarch64",
+  "windows-x86_64",
+];
+
+/**
+ * Packs the package with `binary` for this machine, and with a stub for each of `platforms`.
+ * Returns the paths of the two tarballs that this machine installs, the client's first.
+ */
+export async function pack(binary, platforms = RELEASE_PLATFORMS) {
   const packed = newFolder();
   const os = process.platform === "darwin" ? "macos" : "linux";
-  const cpu = process.arch === "arm64" ? "aarch64" : "x86_64";
-  await run(process.execPath, ["scripts/pack.mjs", packed, `${os}-${cpu}=${binary}`]);
-  return fs.readdirSync(packed).map((name) => join(packed, name));
+  const own = `${os}-${process.arch === "arm64" ? "aarch64" : "x86_64"}`;
+  const stubs = platforms.filter((name) => name !== own).map((name) => `${name}=${script("")}`);
+  await run(process.execPath, ["scripts/pack.mjs", packed, `${own}=${binary}`, ...stubs]);
+
+  const installed = RegExp(`^leasehold-lock-(${process.platform}-${process.arch}-)?\\d`);
+  const names = fs.readdirSync(packed).filter((name) => installed.test(name));
+  return names.map((name) => join(packed, name));
 }
 
 /** Installs packages in a new project outside the checkout, and returns its folder. */
