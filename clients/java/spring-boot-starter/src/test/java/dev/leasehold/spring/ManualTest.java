@@ -50,6 +50,8 @@ class ManualTest {
               "org.redisson.api",
               "org.springframework.beans.factory.annotation",
               "org.springframework.context.annotation",
+              "org.springframework.core",
+              "org.springframework.core.annotation",
               "org.springframework.http",
               "org.springframework.integration.support.leader",
               "org.springframework.integration.support.locks",
