@@ -11,11 +11,14 @@ import javax.sql.DataSource;
 import org.hibernate.resource.jdbc.spi.StatementInspector;
 import org.springframework.context.annotation.Bean;
 import org.springframework.jdbc.datasource.SimpleDriverDataSource;
+import org.springframework.mock.web.MockHttpServletRequest;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
 import org.springframework.orm.jpa.persistenceunit.PersistenceManagedTypes;
+import org.springframework.orm.jpa.support.OpenEntityManagerInViewInterceptor;
 import org.springframework.orm.jpa.vendor.HibernateJpaVendorAdapter;
 import org.springframework.transaction.annotation.EnableTransactionManagement;
+import org.springframework.web.context.request.ServletWebRequest;
 
 /** JPA with one entity and no web server, for tests that need an application of their own. */
 @EnableTransactionManagement
@@ -31,6 +34,19 @@ class SmallJpaApp {
 
   static App start(Class<?> service, String... properties) {
     return App.start(List.of(SmallJpaApp.class, service), properties);
+  }
+
+  static void withOpenInView(App app, Runnable controller) {
+    var request = new ServletWebRequest(new MockHttpServletRequest());
+    var interceptor = new OpenEntityManagerInViewInterceptor();
+    interceptor.setEntityManagerFactory(app.bean(EntityManagerFactory.class));
+
+    interceptor.preHandle(request);
+    try {
+      controller.run();
+    } finally {
+      interceptor.afterCompletion(request, null);
+    }
   }
 
   @Bean

@@ -1,17 +1,17 @@
 package shop;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static shop.SmallJpaApp.withOpenInView;
 
+import ch.qos.logback.classic.Logger;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
 import java.util.List;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
-import org.springframework.mock.web.MockHttpServletRequest;
+import org.slf4j.LoggerFactory;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
-import org.springframework.orm.jpa.support.OpenEntityManagerInViewInterceptor;
-import org.springframework.web.context.request.ServletWebRequest;
 import shop.JoinedTransactionTest.Orders;
 import shop.SmallJpaApp.Shelf;
 
@@ -38,6 +38,7 @@ class UnfencedSessionTest {
   @Test
   void loadedEntitiesWarnOncePerMethod() {
     withOpenInView(
+        app,
         () -> {
           shelf();
           scopes.unfenced(() -> shelf().stock++);
@@ -60,10 +61,55 @@ class UnfencedSessionTest {
   }
 
   @Test
+  void theLoggerInTheWarningSilencesOnlyItsMethod() {
+    String logger = "dev.leasehold.spring.Locked.unfenced.shop.JoinedTransactionTest.Orders.locked";
+    callBothMethods(app);
+    assertThat(app.warnings()).first().asString().endsWith("logging.level." + logger + "=error");
+
+    assertThat(warningsWithSilenced(logger))
+        .singleElement()
+        .asString()
+        .contains("Orders.inNewTransaction:");
+  }
+
+  @Test
+  void theLoggerOfTheAnnotationSilencesAllMethods() {
+    assertThat(warningsWithSilenced("dev.leasehold.spring.Locked")).isEmpty();
+  }
+
+  private static List<String> warningsWithSilenced(String logger) {
+    List<Class<?>> beans = List.of(SmallJpaApp.class, Orders.class);
+
+    try (App silenced = App.start(beans, "logging.level." + logger + "=error")) {
+      callBothMethods(silenced);
+      return silenced.warnings();
+    } finally {
+      ((Logger) LoggerFactory.getLogger(logger)).setLevel(null);
+    }
+  }
+
+  private static void callBothMethods(App app) {
+    Orders orders = app.bean(Orders.class);
+    EntityManager entities =
+        SharedEntityManagerCreator.createSharedEntityManager(app.bean(EntityManagerFactory.class));
+    Shelf shelf = new Shelf();
+    shelf.id = 1;
+
+    withOpenInView(
+        app,
+        () -> {
+          orders.withoutSnapshot(() -> entities.persist(shelf));
+          orders.locked(() -> {});
+          orders.inNewTransaction();
+        });
+  }
+
+  @Test
   void neitherRemedyWarns() {
     shelf();
     scopes.unfenced(this::shelf);
     withOpenInView(
+        app,
         () -> {
           shelf();
           scopes.fenced(this::shelf);
@@ -80,7 +126,7 @@ class UnfencedSessionTest {
           orders.locked(this::shelf);
         };
 
-    withOpenInView(() -> scopes.unfenced(reenter));
+    withOpenInView(app, () -> scopes.unfenced(reenter));
     scopes.inTransaction(
         () -> {
           shelf();
@@ -92,18 +138,5 @@ class UnfencedSessionTest {
 
   private Shelf shelf() {
     return entities.find(Shelf.class, 0L);
-  }
-
-  private void withOpenInView(Runnable controller) {
-    var request = new ServletWebRequest(new MockHttpServletRequest());
-    var interceptor = new OpenEntityManagerInViewInterceptor();
-    interceptor.setEntityManagerFactory(factory);
-
-    interceptor.preHandle(request);
-    try {
-      controller.run();
-    } finally {
-      interceptor.afterCompletion(request, null);
-    }
   }
 }

@@ -18,6 +18,8 @@ final class Findings {
     OFF
   }
 
+  static final String LOGGER = Locked.class.getName();
+
   private final @Nullable Action override;
   private final Set<String> logged = ConcurrentHashMap.newKeySet();
 
@@ -38,8 +40,12 @@ final class Findings {
 
   /** States a rule that the application may well follow, so this never fails. */
   void advise(String message) {
+    advise(LOGGER, message);
+  }
+
+  void advise(String logger, String message) {
     if (override != Action.OFF) {
-      warnOnce(message);
+      warnOnce(logger, message);
     }
   }
 
@@ -55,13 +61,13 @@ final class Findings {
       throw new IllegalStateException(message + " (leasehold.verify=warn only logs this)");
     }
     if (action == Action.WARN) {
-      warnOnce(message);
+      warnOnce(LOGGER, message);
     }
   }
 
-  private void warnOnce(String message) {
+  private void warnOnce(String logger, String message) {
     if (logged.add(message)) {
-      LogFactory.getLog(Locked.class).warn(message);
+      LogFactory.getLog(logger).warn(message);
     }
   }
 }

@@ -51,12 +51,19 @@ final class JoinedTransactions {
 
     // Many methods never use those entities, so this must not fail even with verify=fail.
     if (inheritsEntities(call)) {
+      // Each method has a child logger, so that a false alarm can be silenced. Spring Boot would
+      // drop the `$` of a nested class from a property's name.
+      String method = ClassUtils.getQualifiedMethodName(call.getMethod());
+      String logger = Findings.LOGGER + ".unfenced." + method.replace('$', '.');
+
       findings.advise(
+          logger,
           ("@Locked may not take effect on %s: its JPA session keeps the entities that it loaded"
                   + " before the lock, so an update to them can be lost: set fence = true, or"
                   + " spring.jpa.open-in-view=false. Either needs @Locked on the outermost"
-                  + " transactional method")
-              .formatted(ClassUtils.getQualifiedMethodName(call.getMethod())));
+                  + " transactional method. If the method uses none of those entities, set"
+                  + " logging.level.%s=error")
+              .formatted(method, logger));
     }
   }
 
