@@ -30,6 +30,20 @@ final class SqlText {
   private static final Pattern INNER_JOIN = Pattern.compile("(?<! left) join ");
   private static final Pattern FINAL_ORDER = Pattern.compile(" order by [^()]*$");
 
+  /**
+   * An inner join whose only condition is a key of another table. Group 2 is that table's alias.
+   */
+  private static final Pattern KEY_JOIN =
+      Pattern.compile(
+          "(?<! left) join \\S+ (\\w+) on \\1\\.[^\\s=]+="
+              + "([a-z]+\\d+)_\\d+\\.[\\w\"`]+(?=$| (left|join|where) )");
+
+  /**
+   * A derived table, as for a subclass, or a further join condition. Hibernate puts the mapping's
+   * own restriction in parentheses, and that one applies to the stored members too.
+   */
+  private static final Pattern NARROWED_JOIN = Pattern.compile("\\(select | and (?!\\()");
+
   private static final Pattern TARGET =
       Pattern.compile(
           "\\b(?<verb>insert|update|delete|merge|replace|truncate)\\s+"
@@ -100,11 +114,23 @@ final class SqlText {
 
     // A condition on the root table, whose alias precedes the first join, filters no collection.
     int from = Math.max(0, text.lastIndexOf(" from ", firstJoin));
-    restricted.removeAll(names(TABLE_ALIAS, text.substring(from, firstJoin)));
+    Set<String> roots = names(TABLE_ALIAS, text.substring(from, firstJoin));
+    restricted.removeAll(roots);
 
-    // A further inner join drops the rows that have no partner.
-    boolean mayFilter = !restricted.isEmpty() || INNER_JOIN.matcher(joins).find();
+    boolean mayFilter = !restricted.isEmpty() || mayDropMembers(joins, where, roots);
     return mayFilter ? names(TABLE, joins) : Set.of();
+  }
+
+  /** A further inner join drops the rows that have no partner. */
+  private static boolean mayDropMembers(String joins, int where, Set<String> roots) {
+    if (NARROWED_JOIN.matcher(where < 0 ? joins : joins.substring(0, where)).find()) {
+      return INNER_JOIN.matcher(joins).find();
+    }
+
+    // A join on a root's key keeps or drops that root with all its members.
+    String others =
+        KEY_JOIN.matcher(joins).replaceAll(join -> roots.contains(join.group(2)) ? "" : "$0");
+    return INNER_JOIN.matcher(others).find();
   }
 
   Set<Write> writes() {
