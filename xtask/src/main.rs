@@ -51,8 +51,8 @@ enum Task {
     Windows,
     /// Builds the Python package with the program inside, for any Linux of this processor.
     Wheel,
-    /// Builds the files of a release for Linux and Windows: archives, wheels, jars, npm packages and an image's content.
-    Dist,
+    /// Builds one package for this machine, or all files of a release for Linux and Windows.
+    Dist(dist::DistOptions),
     /// Prepares a release: writes its version, its owner or both into the manifests and documents.
     Release(release::ReleaseOptions),
     /// Prints the current version's section of the changelog, with links that work on a release page.
@@ -78,7 +78,7 @@ fn main() -> ExitCode {
             cross::clippy_for_windows(&root).and_then(|mut clippy| Ok(clippy.status()?.success()))
         }
         Task::Wheel => python::build_wheel(&root),
-        Task::Dist => dist::run(&root),
+        Task::Dist(options) => dist::run(&root, &options).map(|()| true),
         Task::Release(options) => release::run(&root, &options).map(|()| true),
         Task::ReleaseNotes => release::notes::run(&root).map(|()| true),
         Task::Docs => docs::run(&root),

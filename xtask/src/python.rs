@@ -146,6 +146,18 @@ pub fn pack(root: &Path, binary: &Path, platform: &str, folder: &Path) -> io::Re
     must_run(pack.current_dir(root.join(PACKAGE_DIR)))
 }
 
+/// Packs a wheel for this machine only. Unlike [`pack`], it needs none of the tools of the tests,
+/// since pip fetches Hatchling by itself.
+///
+/// # Errors
+/// Fails if pip fails.
+pub fn pack_with_pip(root: &Path, binary: &Path, folder: &Path) -> io::Result<()> {
+    let mut pip = Command::new("python3");
+    pip.args(["-m", "pip", "wheel", "--no-deps", "--wheel-dir"]);
+    pip.arg(folder).arg(root.join(PACKAGE_DIR));
+    must_run(pip.env("LEASEHOLD_WHEEL_PROGRAM", binary))
+}
+
 /// Returns the highest minor version among the binary's symbol versions, such as `GLIBC_2.17`.
 fn newest_glibc(binary: &[u8]) -> u32 {
     let prefix = b"GLIBC_2.";

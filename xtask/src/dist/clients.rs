@@ -14,30 +14,45 @@ pub fn pack(
     folder: &Path,
 ) -> io::Result<()> {
     let [maven, npm, go] = ["maven", "npm", "go"].map(|name| folder.join(name));
-    for stale in [&maven, &npm, &go]
-        .into_iter()
-        .filter(|folder| folder.exists())
-    {
-        fs::remove_dir_all(stale)?;
+    for stale in [&maven, &npm, &go] {
+        remove_folder(stale)?;
     }
-    let staging = tempfile::tempdir()?;
-    for licence in ["LICENSE-APACHE", "LICENSE-MIT", super::LICENCE_FILE] {
-        fs::copy(docs_dir.join(licence), staging.path().join(licence))?;
+
+    pack_go(root, binaries, &go)?;
+    pack_java(root, binaries, docs_dir, &maven)?;
+    pack_node(root, binaries, &npm)
+}
+
+/// Removes the output of an earlier run, if there is any.
+pub fn remove_folder(folder: &Path) -> io::Result<()> {
+    if folder.exists() {
+        fs::remove_dir_all(folder)?;
     }
-    let mut tarballs = Command::new("npm");
-    tarballs.args(["run", "dist", "--"]).arg(npm);
+    Ok(())
+}
+
+/// Writes a Go module proxy to `folder`.
+pub fn pack_go(root: &Path, binaries: &[(String, PathBuf)], folder: &Path) -> io::Result<()> {
     let mut modules = Command::new("go");
-    modules
-        .args(["run", "./pack", "-version", env!("CARGO_PKG_VERSION")])
-        .arg(go);
+    modules.args(["run", "./pack", "-version", env!("CARGO_PKG_VERSION")]);
+    modules.arg(folder).args(binary_args(binaries));
+    must_run(modules.current_dir(root.join("clients/go/dev")))
+}
+
+/// Writes a Maven repository to `folder`.
+pub fn pack_java(
+    root: &Path,
+    binaries: &[(String, PathBuf)],
+    licences_dir: &Path,
+    folder: &Path,
+) -> io::Result<()> {
+    let staging = tempfile::tempdir()?;
+    super::copy_licences(licences_dir, staging.path())?;
     for (platform, binary) in binaries {
         let folder = staging.path().join(platform);
         fs::create_dir(&folder)?;
         fs::copy(binary, folder.join(binary.file_name().unwrap_or_default()))?;
-        tarballs.arg(format!("{platform}={}", binary.display()));
-        modules.arg(format!("{platform}={}", binary.display()));
     }
-    must_run(modules.current_dir(root.join("clients/go/dev")))?;
 
     let mut jars = Command::new("mvn");
     jars.args([
@@ -46,15 +61,27 @@ pub fn pack(
         "deploy",
         "-Dquick",
     ]);
-    jars.arg(format!("-Ddist={}", maven.display()));
+    jars.arg(format!("-Ddist={}", folder.display()));
     jars.arg(format!("-Dleasehold.binaries={}", staging.path().display()));
-    must_run(jars.current_dir(root.join("clients/java")))?;
+    must_run(jars.current_dir(root.join("clients/java")))
+}
 
+/// Writes the npm tarballs to `folder`.
+pub fn pack_node(root: &Path, binaries: &[(String, PathBuf)], folder: &Path) -> io::Result<()> {
     let node = root.join("clients/node");
     must_run(
         Command::new("npm")
             .args(["ci", "--no-audit", "--no-fund"])
             .current_dir(&node),
     )?;
-    must_run(tarballs.current_dir(node))
+
+    let mut tarballs = Command::new("npm");
+    tarballs.args(["run", "dist", "--"]).arg(folder);
+    must_run(tarballs.args(binary_args(binaries)).current_dir(node))
+}
+
+fn binary_args(binaries: &[(String, PathBuf)]) -> impl Iterator<Item = String> {
+    binaries
+        .iter()
+        .map(|(platform, binary)| format!("{platform}={}", binary.display()))
 }

@@ -2,10 +2,11 @@
 //!
 //! Each Linux architecture gets an archive and a Python wheel, and Windows gets a zip file and a
 //! wheel. The module `clients` packs the binaries for the other languages. `image` receives the
-//! files from which a container image is built.
+//! files from which a container image is built. The module `local` builds one package instead.
 
 mod clients;
 mod licences;
+mod local;
 
 use crate::processes::must_run;
 use crate::{cross, python, tree};
@@ -25,11 +26,29 @@ const LICENCE_FILE: &str = "LICENSES-OF-LIBRARIES.txt";
 
 const CONTAINERFILE: &str = include_str!("Containerfile");
 
-/// Builds all artifacts, and smoke-tests the host's binary in an empty root directory.
+/// The options of `cargo xtask dist`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct DistOptions {
+    /// Builds only this package, for this machine, and prints how to install it.
+    package: Option<local::Package>,
+    /// Packs this `leasehold` binary instead of compiling one.
+    #[arg(long, value_name = "PATH", requires = "package")]
+    binary: Option<PathBuf>,
+}
+
+/// Builds the selected package, or else all files of a release.
 ///
 /// # Errors
 /// Fails if a build, the smoke test or a packaging tool fails.
-pub fn run(root: &Path) -> io::Result<bool> {
+pub fn run(root: &Path, options: &DistOptions) -> io::Result<()> {
+    match options.package {
+        Some(package) => local::run(root, package, options.binary.as_deref()),
+        None => build_release(root),
+    }
+}
+
+/// Builds all artifacts, and smoke-tests the host's binary in an empty root directory.
+fn build_release(root: &Path) -> io::Result<()> {
     let folder = tree::target(root).join("dist");
     remove_old_artifacts(&folder)?;
     for (arch, _) in ARCHES {
@@ -63,8 +82,7 @@ pub fn run(root: &Path) -> io::Result<bool> {
         pack_windows(root, &other_dir(&folder))?,
     ));
     clients::pack(root, &binaries, docs_dir.path(), &folder)?;
-    write_image_context(root, &ARCHES, &folder.join("image"))?;
-    Ok(true)
+    write_image_context(root, &ARCHES, &folder.join("image"))
 }
 
 /// Writes the files from which the container image is built to `folder`.
@@ -73,13 +91,20 @@ pub fn run(root: &Path) -> io::Result<bool> {
 /// Fails unless the binaries of `arches` have been built.
 pub fn write_image_context(root: &Path, arches: &[(&str, &str)], folder: &Path) -> io::Result<()> {
     for (arch, image_arch) in arches {
-        let binary_dir = folder.join(image_arch);
-        fs::create_dir_all(&binary_dir)?;
-        fs::copy(binary_path(root, arch), binary_dir.join("leasehold"))?;
-        write_checksum(&binary_dir, "leasehold")?;
+        add_image_binary(&binary_path(root, arch), &folder.join(image_arch))?;
     }
 
     write_licences(root, folder)?;
+    write_containerfile(folder)
+}
+
+fn add_image_binary(binary: &Path, binary_dir: &Path) -> io::Result<()> {
+    fs::create_dir_all(binary_dir)?;
+    fs::copy(binary, binary_dir.join("leasehold"))?;
+    write_checksum(binary_dir, "leasehold")
+}
+
+fn write_containerfile(folder: &Path) -> io::Result<()> {
     fs::write(folder.join("Containerfile"), CONTAINERFILE)?;
     write_checksum(folder, "Containerfile")
 }
@@ -208,11 +233,23 @@ fn write_docs(root: &Path, binary: &Path, folder: &Path) -> io::Result<()> {
 }
 
 fn write_licences(root: &Path, folder: &Path) -> io::Result<()> {
+    let text = licences::collect(root)? + &licences::collect_system(&cross::zig_dir(root)?)?;
+    write_licences_with(root, &text, folder)
+}
+
+/// Writes our own licences and the text of those of the `libraries` to `folder`.
+fn write_licences_with(root: &Path, libraries: &str, folder: &Path) -> io::Result<()> {
     for licence in ["LICENSE-APACHE", "LICENSE-MIT"] {
         fs::copy(root.join(licence), folder.join(licence))?;
     }
-    let text = licences::collect(root)? + &licences::collect_system(&cross::zig_dir(root)?)?;
-    fs::write(folder.join(LICENCE_FILE), text)
+    fs::write(folder.join(LICENCE_FILE), libraries)
+}
+
+fn copy_licences(from: &Path, to: &Path) -> io::Result<()> {
+    for licence in ["LICENSE-APACHE", "LICENSE-MIT", LICENCE_FILE] {
+        fs::copy(from.join(licence), to.join(licence))?;
+    }
+    Ok(())
 }
 
 fn archive_name(arch: &str) -> String {

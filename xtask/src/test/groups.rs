@@ -336,7 +336,12 @@ pub fn all(root: &Path, long: bool, builds: bool) -> io::Result<Vec<Group>> {
         Kind::Docs,
         Needs::for_some_tests(&[Tool::Redis]),
     ));
-    groups.push(Group::new("install", Kind::Install, python));
+    let installers = if long {
+        Needs::for_all_tests(&[Tool::PythonPackages, Tool::Node, Tool::Go])
+    } else {
+        python
+    };
+    groups.push(Group::new("install", Kind::Install, installers));
     if builds || long {
         groups.push(Group::new(
             "builds",

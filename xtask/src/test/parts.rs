@@ -25,7 +25,7 @@ pub const PARTS: [Part; 34] = [
     },
     Part {
         name: "install",
-        description: "the packaged crates, the wheel, and `pip install` from Git",
+        description: "the packaged crates, the wheel, `pip install` from Git, and `dist PACKAGE`",
         groups: &["install"],
     },
     Part {

@@ -100,7 +100,10 @@ impl GroupRun<'_> {
             Kind::Client(client) => return self.run_client(client),
             Kind::Completions => self.check_completions()?,
             Kind::Docs => self.check_documents(docs::Blocks::WithoutCargo)?,
-            Kind::Install if self.setup.long => install::check(root, temp_dir, &install::PACKAGES)?,
+            Kind::Install if self.setup.long => {
+                let methods = [install::FROM_DIST, install::PACKAGES].concat();
+                install::check(root, temp_dir, &methods)?
+            }
             Kind::Install => install::check(root, temp_dir, &[install::WHEEL])?,
             Kind::Builds => {
                 let docs_checks = self.check_documents(docs::Blocks::WithCargo)?;

@@ -13,7 +13,7 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 /// checkout's URL, from which Cargo takes the last commit.
 type Method = (&'static str, &'static str);
 
-/// The only method that compiles nothing.
+/// The only method that neither compiles nor downloads anything.
 pub const WHEEL: Method = ("pip install", include_str!("pip.sh"));
 
 /// These methods recompile our crates, but reuse most dependencies.
@@ -27,6 +27,23 @@ pub const PACKAGES: [Method; 3] = [
     WHEEL,
     ("cargo package", include_str!("packages.sh")),
     ("pip install git", include_str!("pip_git.sh")),
+];
+
+/// These methods follow what `cargo xtask dist PACKAGE` prints, with the debug binary. Node.js and
+/// Go then install again from the project's own files, as a team's CI does.
+pub const FROM_DIST: [Method; 3] = [
+    (
+        "dist python",
+        concat!(include_str!("dist.sh"), include_str!("dist_python.sh")),
+    ),
+    (
+        "dist node",
+        concat!(include_str!("dist.sh"), include_str!("dist_node.sh")),
+    ),
+    (
+        "dist go",
+        concat!(include_str!("dist.sh"), include_str!("dist_go.sh")),
+    ),
 ];
 
 /// Tests each method in `temp_dir`. The wheel contains the debug binary, which is already built.
@@ -57,6 +74,8 @@ pub fn check(root: &Path, temp_dir: &Path, methods: &[Method]) -> io::Result<Vec
         command.env("HOME", &home).env("TMPDIR", &home);
         processes::isolate_build_output(&mut command, &target);
         command
+            .env("XTASK", target.join("debug/xtask"))
+            .env("BINARY", tree::debug_cli(root))
             .env("CHECKOUT", root)
             .env("SOURCE", format!("file://{}", root.display()));
         command
