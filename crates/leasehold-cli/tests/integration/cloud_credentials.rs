@@ -196,18 +196,10 @@ fn aws_credential_chain_matches_aws_cli() {
     );
 }
 
-#[test]
-fn google_and_azure_use_host_identity_unless_logged_in() {
+/// Returns a command's requests, up to its first one to the bucket. The command is then killed with
+/// requests in flight, so each call has a server of its own.
+fn first_requests(scheme: &str, vars: EnvVars<'_>) -> String {
     let cloud = FakeCloud::start();
-    let first_requests = |scheme: &str, vars: EnvVars<'_>| {
-        cloud.requests.lock().unwrap().clear();
-        let command = cloud.leasehold(scheme, &["inspect", "a"], vars);
-        let _running = cloud.dir.start_command("inspect", command);
-        wait_for("a request to the bucket", || {
-            (cloud.count_requests("/locks/") > 0).then_some(())
-        });
-        cloud.requests.lock().unwrap().join("\n")
-    };
     let token =
         r#"{"accessToken":"OFAZ","tokenType":"Bearer","expiresOn":"2999-01-01 00:00:00.000000"}"#;
     cloud.write_file("bin/az", &format!("#!/bin/sh\necho '{token}'"));
@@ -216,15 +208,24 @@ fn google_and_azure_use_host_identity_unless_logged_in() {
         "\u{feff}{\"subscriptions\": []}",
     );
     cloud.write_file("task/azureProfile.json", "{\"subscriptions\": [{}]}");
-    let config_dir = cloud.dir.path("task").display().to_string();
 
+    let command = cloud.leasehold(scheme, &["inspect", "a"], vars);
+    let _running = cloud.dir.start_command("inspect", command);
+    wait_for("a request to the bucket", || {
+        (cloud.count_requests("/locks/") > 0).then_some(())
+    });
+    cloud.requests.lock().unwrap().join("\n")
+}
+
+#[test]
+fn google_and_azure_use_host_identity_unless_logged_in() {
     let unrelated = [
         ("SERVICE_ACCOUNT", "a@b.c"),
         ("GOOGLE_APPLICATION_CREDENTIALS", ""),
     ];
     assert!(first_requests("gs", &unrelated).contains("Bearer OFHOST"));
     assert!(first_requests("az", &[("AZURE_STORAGE_ACCOUNT_KEY", "")]).contains("Bearer OFHOST"));
-    assert!(first_requests("az", &[("AZURE_CONFIG_DIR", &config_dir)]).contains("Bearer OFAZ"));
+    assert!(first_requests("az", &[("AZURE_CONFIG_DIR", "task")]).contains("Bearer OFAZ"));
     let connection_string = [(
         "AZURE_STORAGE_CONNECTION_STRING",
         "AccountName=a;AccountKey=a2V5",
