@@ -121,6 +121,40 @@ async fn new_client_waits_for_the_vote_that_shows_the_holder() {
     assert!(inspection.holders[0].claim == Some(guard.claim()) || has_timed_out);
 }
 
+#[tokio::test]
+async fn renewal_leaves_no_vote_after_a_release_by_id() {
+    let servers = Servers::start(3);
+    let slow = Proxy::for_port(servers.0[2].port());
+    let direct = format!(":{}", servers.0[2].port());
+    let url = servers
+        .url("")
+        .replace(&direct, &format!(":{}", slow.port()));
+    let owner = connect_retrying(&url).await;
+    let guard = owner.mutex("a").unwrap().acquire().await.unwrap();
+    let claim = guard.claim();
+    guard.detach().await.unwrap();
+
+    let other = connect_retrying(&url).await;
+    let hold = other.detached_hold("a", claim).unwrap();
+    let renew = async || hold.renew(Duration::from_secs(120)).await.unwrap().unwrap();
+    let delete_vote = || servers.0[2].query::<bool>(&["DEL", "leasehold:a"]);
+    // A renewal replaces a missing vote, as soon as this client is connected to that server.
+    let start = Instant::now();
+    delete_vote();
+    while !delete_vote() {
+        assert!(start.elapsed() < Duration::from_secs(60), "no new vote");
+        renew().await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    slow.set_delay(Duration::from_millis(100));
+
+    renew().await;
+    assert_eq!(hold.release().await.unwrap(), Released::Released);
+
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    eventually("no vote is left", || servers.residue(&name("a")).is_empty()).await;
+}
+
 /// The other two servers grant and release the lock before the gate's server learns of either.
 #[tokio::test]
 async fn gate_on_lagging_server_is_released() {

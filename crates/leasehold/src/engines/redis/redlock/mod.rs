@@ -42,7 +42,7 @@ use leasehold_wire::{HoldState, Space};
 use member::Member;
 use rustc_hash::FxHashMap;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -72,6 +72,9 @@ struct Quorum {
     /// Generates this client's ballots, which never repeat.
     ballots: Mutex<Ballots>,
     claims: Mutex<FxHashMap<ClaimId, QuorumClaim>>,
+    /// How many releases were sent for claims that have no entry in `claims`, such as the detached
+    /// holds of other clients. It changes only while `claims` is locked.
+    foreign_releases: AtomicU64,
     /// Lock names that a `redis://` client uses on a server, with that server's index. These
     /// conflicts were discovered only after a grant, so the next claim for the name reports them.
     name_conflicts: Mutex<FxHashMap<ResourceName, usize>>,
@@ -413,6 +416,7 @@ impl Quorum {
                 max_ttl,
                 ballots: Mutex::default(),
                 claims: Mutex::default(),
+                foreign_releases: AtomicU64::new(0),
                 name_conflicts: Mutex::default(),
                 pending_releases: Arc::default(),
                 members_changed: Arc::default(),

@@ -15,6 +15,7 @@ use leasehold_core::{Blocker, ReleaseMode, ReleaseReply, ResourceName};
 use leasehold_wire::quorum::{QuorumKeys, VoteReply, quorum_release};
 use leasehold_wire::{Reply as WireReply, forget};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::OwnedRwLockReadGuard;
 
@@ -22,7 +23,7 @@ use tokio::sync::OwnedRwLockReadGuard;
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Quorum {
-    pub(super) fn release(self: &Arc<Quorum>, request: Request, mode: ReleaseMode) {
+    pub(super) fn release(self: &Arc<Quorum>, mut request: Request, mode: ReleaseMode) {
         let keys = QuorumKeys::new(&self.space, &request.resource);
         // `is_own` is false for another client's claim, or a detached one. Its ballot is unknown,
         // so all of its votes are withdrawn.
@@ -33,6 +34,14 @@ impl Quorum {
                 open.latest = request.number;
                 open.ballot.unwrap_or(0)
             });
+
+            // Without a ballot, a server would accept a vote that an earlier renewal requests. So
+            // that request is dropped, or precedes this one on the driver's connection.
+            if ballot.is_none() {
+                self.foreign_releases.fetch_add(1, Ordering::Relaxed);
+                request.awaited = false;
+            }
+
             let call = quorum_release(&keys, request.claim, ballot, mode);
             (self.broadcast(&request, &call, false), ballot.is_some())
         };

@@ -15,6 +15,7 @@ use leasehold_wire::quorum::{QuorumKeys, quorum_renew};
 use leasehold_wire::{Call, Detach, Reply as WireReply, detach};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How long a successful renewal waits for the gate's server, which knows whether others wait.
@@ -63,6 +64,7 @@ impl Quorum {
             open.latest = request.number;
             open.ballot
         });
+        let releases = self.foreign_releases.load(Ordering::Relaxed);
 
         let keys = QuorumKeys::new(&self.space, &request.resource);
         let call = quorum_renew(&keys, request.claim, ballot, request.terms);
@@ -85,7 +87,9 @@ impl Quorum {
 
             quorum.reply(&request, Reply::Renew(reply));
             if is_held {
-                quorum.regain_votes(&request, replies, missing).await;
+                quorum
+                    .regain_votes(&request, replies, missing, releases)
+                    .await;
             }
         });
     }
@@ -110,9 +114,15 @@ impl Quorum {
 
     /// Requests the missing votes after the other servers have renewed the lease. The hold then has
     /// the vote of a server that was down or has restarted, and can survive the failure of another.
-    async fn regain_votes(&self, request: &Request, mut replies: Replies, missing: Vec<usize>) {
+    async fn regain_votes(
+        &self,
+        request: &Request,
+        mut replies: Replies,
+        missing: Vec<usize>,
+        releases: u64,
+    ) {
         for i in missing {
-            self.regain_vote(request, i).await;
+            self.regain_vote(request, i, releases).await;
         }
 
         while let Some(Some((i, reply))) = self
@@ -122,7 +132,7 @@ impl Quorum {
         {
             // 0 means that this server has no vote for the claim: see `quorum_renew.lua`.
             if matches!(reply, Ok(WireReply::Int(0))) {
-                self.regain_vote(request, i).await;
+                self.regain_vote(request, i, releases).await;
             }
         }
     }

@@ -18,6 +18,7 @@ use leasehold_wire::quorum::{
 };
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 type PendingVote = Pin<Box<dyn Future<Output = (usize, Result<VoteReply, Error>)> + Send>>;
@@ -113,7 +114,9 @@ impl Quorum {
     ///
     /// The new ballot is recorded as the claim's largest, which its release names. A server that
     /// gets the release first treats that ballot as used, and rejects this request as too low.
-    pub(super) async fn regain_vote(&self, request: &Request, i: usize) {
+    ///
+    /// `releases` is the value of `foreign_releases` when the renewal was sent.
+    pub(super) async fn regain_vote(&self, request: &Request, i: usize, releases: u64) {
         let member = &self.members[i];
         let Ok((conn, membership)) = member.voter(false) else {
             return;
@@ -122,10 +125,12 @@ impl Quorum {
         let sent = {
             let mut claims = self.claims();
             let ballot = self.ballots.locked().draw(self.runtime.now(), 1);
+            let may_be_released = self.foreign_releases.load(Ordering::Relaxed) != releases;
             match claims.get_mut(&request.claim) {
                 Some(open) if open.latest == request.number => open.ballot = Some(ballot),
                 // This client renews a detached hold of another client, so it has no entry for it.
-                None if request.claim.client() != member.locks.client => {}
+                // If the release was for another hold, the next renewal requests the vote.
+                None if request.claim.client() != member.locks.client && !may_be_released => {}
                 _ => return,
             }
 
