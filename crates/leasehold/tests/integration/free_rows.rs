@@ -144,7 +144,7 @@ async fn list_fails_early_on_a_silent_store() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sweep_that_keeps_failing_gives_a_warning() {
+async fn sweep_warns_for_as_long_as_it_keeps_failing() {
     let database = Database::postgres();
     let client = Client::connect(&database.url()).await.unwrap();
     lock_once(&client, "order:0").await;
@@ -156,10 +156,17 @@ async fn sweep_that_keeps_failing_gives_a_warning() {
 
     database.age_rows("order:0");
 
-    let start = Instant::now();
-    while !has_warning() {
-        assert!(start.elapsed() < Duration::from_secs(120), "no warning");
-        lock_once(&client, "order:1").await;
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+    let sweep_until_warning_is = async |expected: bool| {
+        let start = Instant::now();
+        while has_warning() != expected {
+            assert!(start.elapsed() < Duration::from_secs(100), "not {expected}");
+            lock_once(&client, "order:1").await;
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    sweep_until_warning_is(true).await;
+
+    database.query("DROP TABLE pin");
+
+    sweep_until_warning_is(false).await;
 }

@@ -16,8 +16,8 @@ use crate::runtime::{Runtime, Unpoisoned};
 use futures_util::future::join_all;
 use leasehold_core::table::Tokens;
 use leasehold_core::{Instant, RequestError, ResourceName};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 /// Generous, since a page that always timed out would never be cleared.
@@ -46,7 +46,7 @@ const MAX_SCANNED: usize = 4096;
 /// The most expired records that are emptied at once. These writes share the locks' batches.
 const MAX_BATCHED_WRITES: usize = 256;
 
-/// After so many failed sweeps in a row, the client warns.
+/// After so many failed sweeps in a row, the client warns until one succeeds.
 const MAX_FAILURES: u32 = 5;
 
 #[derive(Debug, Default)]
@@ -57,7 +57,7 @@ pub(super) struct Sweeper {
     removal: tokio::sync::Mutex<()>,
     is_stopped: AtomicBool,
     failures: AtomicU32,
-    warning: OnceLock<String>,
+    warning: Mutex<Option<String>>,
 }
 
 /// When and where the next sweep starts.
@@ -134,17 +134,20 @@ impl Sweeper {
         if self.failures.fetch_add(1, Ordering::Relaxed) + 1 < MAX_FAILURES {
             return;
         }
+        if self.warning().is_some() {
+            return;
+        }
 
-        self.warning.get_or_init(|| {
-            let warning = format!("the records of unused locks are not being removed, so the store keeps growing: {error}");
-            #[cfg(feature = "tracing")]
-            tracing::warn!(target: "leasehold", "{warning}");
-            warning
-        });
+        let warning = format!(
+            "the records of unused locks are not being removed, so the store keeps growing: {error}"
+        );
+        #[cfg(feature = "tracing")]
+        tracing::warn!(target: "leasehold", "{warning}");
+        *self.warning.locked() = Some(warning);
     }
 
     pub(super) fn warning(&self) -> Option<String> {
-        self.warning.get().cloned()
+        self.warning.locked().clone()
     }
 
     /// Prevents further sweeps, and waits for a removal in progress. Otherwise processes that exit
@@ -191,6 +194,7 @@ impl Sweeper {
             .await;
         if removed.is_ok() {
             self.failures.store(0, Ordering::Relaxed);
+            *self.warning.locked() = None;
         }
         // A record that cannot be removed must not keep the pass from the next page.
         let removed = removed
