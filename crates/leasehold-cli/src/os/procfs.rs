@@ -64,6 +64,13 @@ impl ProcessEntry {
             .unwrap_or_default()
             .to_owned()
     }
+
+    /// Reads the name of the pipe behind one of its file descriptors. `None` if that is no pipe.
+    pub fn pipe(&self, descriptor: i32) -> Option<String> {
+        let link = fs::read_link(format!("/proc/{}/fd/{descriptor}", self.pid)).ok()?;
+        let name = link.to_str()?;
+        name.starts_with("pipe:").then(|| name.to_owned())
+    }
 }
 
 /// Lists the IDs of all processes.

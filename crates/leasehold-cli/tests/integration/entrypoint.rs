@@ -21,7 +21,7 @@ const HOLD_THROUGH_AGENT: &str = r#"
     "$LEASEHOLD_PROGRAM" agent <requests >responses &
     echo $! >agent
     exec 3>requests 4<responses
-    echo '{"id":1,"do":"hello","version":2}' >&3; read -r line <&4
+    (echo '{"id":1,"do":"hello","version":2}' >&3); read -r line <&4
     echo '{"id":2,"do":"acquire","name":"a","ttl_ms":600000}' >&3; read -r line <&4
     case $line in *token*) ;; *) echo "$line" >&2; exit 99 ;; esac
 "#;
@@ -307,6 +307,32 @@ fn dead_programs_lock_does_not_wait_for_a_sibling() {
     assert!(!init.has_exited());
     send_signal(read_pid(&dir, "leftover"), "KILL");
     assert_eq!(init.wait().code(), Some(3));
+}
+
+#[test]
+fn dead_programs_lock_is_kept_until_its_pipeline_exits() {
+    let await_loader = "until test -e leftover; do sleep 0.05; done;";
+    let holder = format!("{await_loader} {HOLD_THROUGH_AGENT} : >up; exec sleep 300");
+    let loader = "trap '' TERM; echo $$ >leftover; exec sleep 300";
+    let containers = ["sh holder | sh loader", "sh holder | cat | sh loader"].map(|script| {
+        let dir = TestDir::new();
+        fs::write(dir.path("holder"), &holder).unwrap();
+        fs::write(dir.path("loader"), loader).unwrap();
+        let init = dir.start_command("init", entrypoint_with(&dir, &LONG_GRACE, script));
+        wait_for_file(&dir.path("up"));
+        (init, dir)
+    });
+
+    containers.iter().for_each(|(init, _)| init.signal("TERM"));
+    std::thread::sleep(Duration::from_secs(3));
+
+    for (mut init, dir) in containers {
+        let was_free = is_free(&dir);
+        send_signal(read_pid(&dir, "leftover"), "KILL");
+
+        assert_eq!(init.wait().code(), Some(143));
+        assert!(!was_free && is_free(&dir));
+    }
 }
 
 #[test]

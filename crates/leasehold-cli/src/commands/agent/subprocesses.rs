@@ -5,7 +5,7 @@
 //!
 //! A dead client's subprocesses become children of the entrypoint, which hides where they came from.
 //! So each such orphan counts, unless it is older than the client, or was seen below a parent that
-//! has nothing to do with the client.
+//! has nothing to do with the client. A later stage of the client's pipeline also counts.
 
 use crate::os::procfs::{self, ProcessEntry};
 use crate::os::{EXITING_ENTRYPOINT_NAME, now};
@@ -23,6 +23,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Programs that never ask to adopt orphans. Any other may, and `/proc` does not show that.
 const SHELLS: [&str; 6] = ["sh", "ash", "bash", "dash", "ksh", "zsh"];
 
+const STDIN: i32 = 0;
+const STDOUT: i32 = 1;
+
 /// A client's place below an entrypoint.
 pub struct Subprocesses {
     client: ProcessEntry,
@@ -31,6 +34,8 @@ pub struct Subprocesses {
     ancestors: Vec<i32>,
     /// The live processes by their IDs.
     sightings: RefCell<BTreeMap<i32, Sighting>>,
+    /// The pipes into which the client and the later stages of its pipeline write.
+    pipes: RefCell<BTreeSet<String>>,
 }
 
 /// The verdict from when a process was first seen. A later parent can only have adopted it.
@@ -54,6 +59,7 @@ impl Subprocesses {
             .find(|process| process.subcommand() == "entrypoint")?;
 
         let subprocesses = Subprocesses {
+            pipes: RefCell::new(BTreeSet::from_iter(client.pipe(STDOUT))),
             client,
             entrypoint: entrypoint.clone(),
             ancestors: ancestors.iter().map(|process| process.pid).collect(),
@@ -79,12 +85,22 @@ impl Subprocesses {
         new_processes.sort_by_key(start_order);
 
         for process in new_processes {
+            let is_later_stage = self.reads_pipeline(&process);
+            if is_later_stage {
+                self.pipes.borrow_mut().extend(process.pipe(STDOUT));
+            }
+
             let sighting = Sighting {
                 started_at: process.started_at,
-                is_unrelated: self.has_unrelated_parent(&process),
+                is_unrelated: !is_later_stage && self.has_unrelated_parent(&process),
             };
             self.sightings.borrow_mut().insert(process.pid, sighting);
         }
+    }
+
+    fn reads_pipeline(&self, process: &ProcessEntry) -> bool {
+        let input = process.pipe(STDIN);
+        input.is_some_and(|pipe| self.pipes.borrow().contains(&pipe))
     }
 
     fn has_unrelated_parent(&self, process: &ProcessEntry) -> bool {
