@@ -2,6 +2,7 @@
 
 use super::TestEnv;
 use super::figures::start_mutual_standbys;
+use crate::support::browser::Browser;
 use crate::support::metrics::ServeProcess;
 use crate::support::wait_for;
 use leasehold::{Client, Lock};
@@ -75,6 +76,28 @@ fn busy_service_and_standbys_show_no_deadlock_or_loss() {
         );
         assert_eq!(metrics.get("leasehold_store_ran_out_total"), 0.0);
     }
+}
+
+#[test]
+fn busy_locks_timeline_is_redrawn_once_per_second() {
+    let env = TestEnv::new();
+    let serve = env.serve(&[]);
+    let _service = spawn_busy_service(env.redis.url(), 1, Duration::from_millis(50));
+    let mut browser = Browser::start(&env.dir, (1280, 800));
+    browser.open(&format!("http://{}/#lock=order:0", serve.address));
+    browser.expect_in("#past", &["pid"]);
+
+    let elapsed_ms = browser.evaluate(
+        "new Promise((resolve) => {
+            const start = performance.now();
+            let redraws = 0;
+            const count = () => ++redraws === 6 && resolve(performance.now() - start);
+            new MutationObserver(count).observe(document.getElementById('past'), { childList: true, subtree: true });
+        })",
+    );
+
+    // A timer that was delayed can fire twice in a row.
+    assert!(elapsed_ms.as_f64().unwrap() > 3000.0, "{elapsed_ms}");
 }
 
 #[test]

@@ -88,6 +88,7 @@ function receive(text) {
   heard = Date.now();
   error = "";
   login.hidden = true;
+  const isSameLock = view && "release" in view && view.name === chosen();
   view = event.view ?? view;
   if (view && (event.view || isFirst)) {
     all.hidden = "release" in view;
@@ -97,7 +98,9 @@ function receive(text) {
   }
   // The last check may have found only that the store was down.
   if (isBack) check().catch(() => {});
-  refresh();
+  // A busy lock has several events per second, and its timeline is costly. The timer redraws that.
+  if (isSameLock) showState();
+  else refresh();
 }
 
 function showMore() {
@@ -117,8 +120,26 @@ function fail(problem) {
   refresh();
 }
 
-/** Shows the state of the store and of the connection, and all that depends on the time. */
+/** Shows all that depends on the time, including a lock's timeline. */
 function refresh() {
+  showState();
+  if (view && "release" in view && store && !document.hidden) {
+    const now = Date.now() + ahead;
+    drawTimeline([...view.holders, ...view.waiters, ...view.past], outagesUntil(store, now), now, view.complete_since);
+  }
+}
+
+/**
+ * @param {Store} store
+ * @param {number} now
+ * @returns {[number, number][]}
+ */
+function outagesUntil(store, now) {
+  return store.down_since ? [[store.down_since, now], ...store.outages] : store.outages;
+}
+
+/** Shows the state of the store and of the connection, the overview's chart, and the ticking texts. */
+function showState() {
   const now = Date.now() + ahead;
   const silence = heard ? Date.now() - heard : 0;
   // The server sends an event after each poll, and pauses for nine times a slow poll's duration
@@ -147,13 +168,9 @@ function refresh() {
   status.classList.toggle("live", !fault && !isOld && store !== undefined);
   showTitle(fault);
   if (!view || !store || document.hidden) return;
-  /** @type {[number, number][]} */
-  const outages = store.down_since ? [[store.down_since, now], ...store.outages] : store.outages;
-  if ("release" in view) {
-    drawTimeline([...view.holders, ...view.waiters, ...view.past], outages, now, view.complete_since);
-  } else {
+  if (!("release" in view)) {
     showTiles(view, store);
-    drawChart(samples, outages, now);
+    drawChart(samples, outagesUntil(store, now), now);
   }
   tick(now);
 }
