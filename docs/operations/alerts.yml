@@ -121,7 +121,7 @@ groups:
           severity: warning
         annotations:
           summary: "More clients wait for the lock {{ $labels.resource }} than it can serve"
-          description: "Some wait outside its queue, where `leasehold inspect` does not show them. If its holder is not stuck, shorten the holds, add permits or split the lock."
+          description: "`leasehold inspect` shows only some of them. See docs/operations/on-call.md, 'Requests time out'."
       - alert: LeaseholdHeldLong
         expr: |
           leasehold_resource_hold_seconds > 3600

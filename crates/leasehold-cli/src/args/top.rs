@@ -22,7 +22,7 @@ pub struct Top {
 pub const COLUMNS_HELP: &str = "\
 HELD       how long the holder has held the lock
 LEFT       the rest of its lease or cooldown; most holders renew at a third of the TTL
-WAIT       the number of waiters; with ≥, more may be polling outside the queue
+WAIT       the number of waiters; with ≥, more may wait than the queue shows
 PERMITS    how many permits are taken, as 2/5; only if one of the locks has several
 HAND-OFF/S holds per second, over the last 10 s or three refreshes. On Redis, clients report them. Otherwise a refresh \
 sees one at most, and ≥ marks the lower bound.

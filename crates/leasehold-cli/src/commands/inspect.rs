@@ -45,6 +45,9 @@ pub fn inspect(args: Inspect) -> Result<Code, Fault> {
         location,
     };
     print_as(args.json, &json, &view::inspect_table(&lock))?;
+    if lock.is_overloaded && !args.json && !args.store.quiet {
+        print_message(view::overload_note(&lock));
+    }
 
     let is_free = lock.holders.is_empty() && lock.waiters.is_empty();
     if is_free && !args.store.quiet && args.name.contains(['*', '?']) {

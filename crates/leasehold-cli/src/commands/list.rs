@@ -44,6 +44,11 @@ pub fn list(args: List) -> Result<Code, Fault> {
         }
     } else {
         print(&view::list_table(&locks))?;
+        for lock in &locks {
+            if lock.is_overloaded && !args.store.quiet {
+                print_message(view::overload_note(lock));
+            }
+        }
     }
 
     Ok(exit::OK)

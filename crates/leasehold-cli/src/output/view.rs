@@ -22,6 +22,9 @@ pub struct LockView {
     /// Present only if `waiters` is not the whole queue.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     more_waiters: bool,
+    /// Present only if a client has recently reported an overload.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    overloaded: bool,
 }
 
 /// A holder or waiter in the stable format of `--json`.
@@ -48,6 +51,7 @@ impl From<&Inspection> for LockView {
             waiters: lock.waiters.iter().map(ClaimView::from).collect(),
             permits: lock.permits,
             more_waiters: lock.has_more_waiters,
+            overloaded: lock.is_overloaded,
         }
     }
 }
@@ -112,6 +116,12 @@ pub fn holder_text(lock: &Inspection) -> String {
 pub fn waiter_count(lock: &Inspection) -> String {
     let sign = if lock.has_more_waiters { "≥" } else { "" };
     format!("{sign}{}", lock.waiters.len())
+}
+
+/// Returns the note for an overloaded lock. It belongs on stderr, since scripts parse the tables.
+pub fn overload_note(lock: &Inspection) -> String {
+    let name = printable(lock.resource.as_str());
+    format!("{name} is overloaded: more requests wait for it than are shown, and may time out")
 }
 
 /// Formats a number of holds, followed by that of the cooldowns if there are any.

@@ -59,6 +59,8 @@ pub(super) struct QueueState {
     pub(super) last_claim: Option<ClaimId>,
     /// How many tasks wait for a slot, as far as the observers know.
     pub(super) tasks_without_slot: usize,
+    /// How many more tasks have given up while others waited than have got the lock.
+    pub(super) excess_timeouts: u32,
     /// The next tick on the driver thread, for all timers of the state machine.
     driver_timer: Option<TimerKey>,
     /// The next tick on the deadline thread, for the expiry of the lease.
@@ -134,6 +136,7 @@ impl LockQueue {
             claims: Vec::new(),
             last_claim: None,
             tasks_without_slot: 0,
+            excess_timeouts: 0,
             driver_timer: None,
             deadline_timer: None,
         };
@@ -492,6 +495,7 @@ impl QueueStep<'_> {
 
                 self.set_hold(claim, Some(Arc::clone(&hold)));
                 self.advance_wait(claim, WaitStage::Used);
+                self.state.excess_timeouts = self.state.excess_timeouts.saturating_sub(1);
 
                 // Observers learn of a probe only if it succeeds, so its attempt is reported now.
                 if self.queue.mode == QueueMode::Probe {

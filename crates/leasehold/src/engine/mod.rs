@@ -474,7 +474,8 @@ pub struct Inspection {
     pub waiters: Vec<ClaimInfo>,
     /// True if the queue is longer than `waiters`. Redis lists only its first 1,000 entries.
     pub has_more_waiters: bool,
-    /// True if waiters may be polling outside the queue, as one of its clients has recently reported.
+    /// True if one of its clients has recently reported waiters that poll outside the queue, or
+    /// tasks that keep timing out behind the claim that they share.
     pub is_overloaded: bool,
     /// The total number of permits; `None` for a mutex, or if there is no holder.
     pub permits: Option<u32>,

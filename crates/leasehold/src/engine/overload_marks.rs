@@ -1,4 +1,4 @@
-//! Tells monitors which locks may have waiters outside their queue.
+//! Tells monitors which locks may have waiters outside their queue, or behind a shared claim.
 //!
 //! Such waiters write nothing, and a report of their own would add to the overload. So a client marks
 //! the client info that its holders and queued waiters write anyway. Older versions ignore the mark.
@@ -23,7 +23,8 @@ const MAX_MARKS: usize = 32;
 pub(crate) struct OverloadMarks(Mutex<BTreeMap<ResourceName, Instant>>);
 
 impl OverloadMarks {
-    /// Records that a waiter of this client is outside the queue, or has found it full.
+    /// Records that a waiter of this client is outside the queue or has found it full, or that tasks
+    /// keep timing out behind their shared claim.
     pub(crate) fn mark(&self, name: &ResourceName, now: Instant) {
         let mut marks = self.0.locked();
         marks.retain(|_, expiry| now < *expiry);

@@ -400,7 +400,7 @@ impl Records {
                 && is_mutex
                 && self.count_blocked(name, lock.waits.iter().map(|wait| &wait.info)) == 0;
             if lock.is_overloaded() && !may_stand_by {
-                let text = "overloaded: more waiters may be polling outside the queue".into();
+                let text = "overloaded: more requests wait than the queue shows".into();
                 add(IncidentKind::ManyWait, now, text);
             } else if lock.waits.len() >= MIN_LONG_QUEUE && !may_stand_by {
                 add(

@@ -171,7 +171,7 @@ fn record_lock_history(lock: &Inspection, labels: &[Label], records: &Records) {
     );
 
     if is_overloaded(lock, records) {
-        let help = "1 if more waiters may be polling outside the queue";
+        let help = "1 if more requests may wait than the queue shows";
         set_gauge("leasehold_resource_overloaded", help, labels, 1.0);
     }
 
