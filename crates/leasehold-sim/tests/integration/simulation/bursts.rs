@@ -1,7 +1,9 @@
 //! Once a burst is over, a call that a plain queue would serve is served.
 
 use crate::support::{MS, SECOND};
-use leasehold_sim::{Attempt, Host, Job, LockKind, Scenario, StoreKind, run_overloaded};
+use leasehold_sim::{
+    Attempt, Fault, FaultKind, Host, Job, LockKind, Scenario, StoreKind, run_overloaded,
+};
 use std::time::Duration;
 
 const PERMIT: LockKind = LockKind::Permits(1);
@@ -43,18 +45,38 @@ fn requests_are_served_beside_jobs_right_after_a_burst() {
     assert_served_after(SECOND * 5, &scenario);
 }
 
+/// After the burst and two slow holds, twenty quick ones arrive together.
+fn slow_spell(kind: LockKind) -> Scenario {
+    let mut scenario = Scenario::new(StoreKind::Redis, MS * 2);
+    let slow = request(kind, MS * 4200, MS * 300);
+    let quick = (0..20).map(|number| request(kind, MS * (4300 + number), MS));
+    scenario.add_host(Host::default(), burst(kind).chain([slow; 2]).chain(quick));
+
+    // With options of its own, each waiter for a mutex has its own claim, as in a fair lock.
+    for (job, number) in scenario.jobs.iter_mut().zip(0..) {
+        job.options.ttl += MS * number;
+    }
+    scenario
+}
+
 #[test]
 fn no_waiter_times_out_at_an_idle_lock_after_a_slow_spell() {
     for kind in [LockKind::Write, PERMIT, LockKind::Mutex] {
-        let mut scenario = Scenario::new(StoreKind::Redis, MS * 2);
-        let slow = request(kind, MS * 4200, MS * 300);
-        let quick = (0..20).map(|number| request(kind, MS * (4300 + number), MS));
-        scenario.add_host(Host::default(), burst(kind).chain([slow; 2]).chain(quick));
-        // With options of its own, each waiter for a mutex has its own claim, as in a fair lock.
-        for (job, number) in scenario.jobs.iter_mut().zip(0..) {
-            job.options.ttl += MS * number;
-        }
-
-        assert_served_after(SECOND * 4, &scenario);
+        assert_served_after(SECOND * 4, &slow_spell(kind));
     }
+}
+
+#[test]
+fn slow_login_does_not_keep_waiters_from_an_idle_mutex() {
+    let mut scenario = slow_spell(LockKind::Mutex);
+    let first = request(LockKind::Mutex, Duration::ZERO, MS);
+    scenario.jobs.insert(0, first);
+
+    // While it connects, the process runs for only one millisecond in forty.
+    scenario.faults.extend((0..22).map(|number| Fault {
+        host: Some(0),
+        ..Fault::new(FaultKind::Pause, MS * (1 + 40 * number), MS * 39)
+    }));
+
+    assert_served_after(SECOND * 4, &scenario);
 }

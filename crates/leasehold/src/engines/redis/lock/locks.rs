@@ -214,7 +214,14 @@ impl Locks {
         let conn = Arc::clone(&script.conn);
         let deadline = script.request.deadline;
         let resend = (kind == SendKind::Resend).then(|| script.request.clone());
-        let on_reply = Box::new(move |values| locks.on_script_reply(script, values, by_source));
+        let sent_at = self.runtime.now();
+        let on_reply = Box::new(move |values: Values| {
+            if values.is_ok() {
+                let round_trip = locks.runtime.now().since(sent_at);
+                script.conn.record_round_trip(round_trip);
+            }
+            locks.on_script_reply(script, values, by_source)
+        });
 
         match resend {
             None => self.submit(&conn, &commands, deadline, on_reply),

@@ -93,6 +93,7 @@ struct Shared {
     shared_socket: bool,
     /// How late a reply may be before the connection counts as stalled.
     tolerance_us: AtomicU64,
+    min_round_trip_us: AtomicU64,
     /// True if the server sent data that is not valid RESP.
     garbled: AtomicBool,
     run_id: OnceLock<String>,
@@ -139,6 +140,7 @@ impl Connection {
             watch,
             shared_socket,
             tolerance_us: AtomicU64::new(0),
+            min_round_trip_us: AtomicU64::new(u64::MAX),
             garbled: AtomicBool::new(false),
             run_id: OnceLock::new(),
             features: OnceLock::new(),
@@ -329,12 +331,21 @@ impl Connection {
         Duration::from_micros(self.0.tolerance_us.load(Ordering::Relaxed))
     }
 
+    /// The shortest round trip so far. That of the login alone is too long if the process was busy.
     pub(crate) fn round_trip(&self) -> Duration {
-        Duration::from_micros(self.0.tolerance_us.load(Ordering::Relaxed) / 4)
+        Duration::from_micros(self.0.min_round_trip_us.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn record_round_trip(&self, round_trip: Duration) {
+        let micros = u64::try_from(round_trip.as_micros()).unwrap_or(u64::MAX);
+        self.0
+            .min_round_trip_us
+            .fetch_min(micros, Ordering::Relaxed);
     }
 
     /// Sets the tolerance to four times `round_trip`, for which the handshake times its login.
     pub(crate) fn set_round_trip(&self, round_trip: Duration) {
+        self.record_round_trip(round_trip);
         self.0.tolerance_us.store(
             4 * u64::try_from(round_trip.as_micros()).unwrap_or(0),
             Ordering::Relaxed,
