@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
@@ -14,6 +15,7 @@ import pytest
 import redis
 import redis.asyncio
 from kombu.transport.redis import PrefixedStrictRedis
+from redis.exceptions import LockNotOwnedError
 from redis.sentinel import MasterNotFoundError
 
 from conftest import LIMIT
@@ -115,6 +117,25 @@ def test_a_lock_follows_sentinel(
     assert new.admin.ttl("a") > 300
     assert not old.admin.exists("a")
     app.call(lock.release)
+
+
+def test_an_expired_lock_needs_no_sentinel(
+    app: Application, old: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lock = app.lock("a", timeout=1)
+    assert app.call(lock.acquire)
+    time.sleep(1)
+    old.admin.delete("a")
+
+    def discover_master(_name: str) -> None:
+        pytest.fail("a frozen sentinel would block this call")
+
+    manager = app.client.connection_pool.sentinel_manager
+    monkeypatch.setattr(manager, "discover_master", discover_master)
+
+    assert not app.call(lock.owned)
+    with pytest.raises(LockNotOwnedError):
+        app.call(lock.release)
 
 
 @pytest.mark.usefixtures("unchecked_grants")

@@ -150,7 +150,8 @@ class Grant:
         """Run a script that acts only if the key has this grant's value. Return whether it has."""
         has_key = await transport.evaluate(script, self.value, *arguments)
 
-        if not has_key and uses_sentinel(transport.client):
+        # The key of an expired lock is missing anyway, and a frozen sentinel would block the call.
+        if not has_key and self._is_open() and uses_sentinel(transport.client):
             # For some seconds after a failover, the client stays connected to the old primary. This
             # call replaces its pooled connections, but only if the primary has changed.
             with suppress(exceptions.RedisError):
