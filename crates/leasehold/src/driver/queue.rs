@@ -61,6 +61,7 @@ pub(super) struct QueueState {
     pub(super) tasks_without_slot: usize,
     /// How many more tasks have given up while others waited than have got the lock.
     pub(super) excess_timeouts: u32,
+    pub(super) last_grant_at: Option<Instant>,
     /// The next tick on the driver thread, for all timers of the state machine.
     driver_timer: Option<TimerKey>,
     /// The next tick on the deadline thread, for the expiry of the lease.
@@ -137,6 +138,7 @@ impl LockQueue {
             last_claim: None,
             tasks_without_slot: 0,
             excess_timeouts: 0,
+            last_grant_at: None,
             driver_timer: None,
             deadline_timer: None,
         };
@@ -496,6 +498,7 @@ impl QueueStep<'_> {
                 self.set_hold(claim, Some(Arc::clone(&hold)));
                 self.advance_wait(claim, WaitStage::Used);
                 self.state.excess_timeouts = self.state.excess_timeouts.saturating_sub(1);
+                self.state.last_grant_at = Some(self.now);
 
                 // Observers learn of a probe only if it succeeds, so its attempt is reported now.
                 if self.queue.mode == QueueMode::Probe {

@@ -57,6 +57,9 @@ fn timeouts_behind_a_shared_claim_are_an_overload() {
             agent.send("acquire", json!({"name": name}));
         }
     }
+    let mut leader = Agent::start(&dir, &url);
+    leader.acquire(json!({"name": "two-standbys"}));
+    agent.send("acquire", json!({"name": "two-standbys"}));
     let mut give_up = |name: &str, wait_ms: u32| {
         agent.request("acquire", json!({"name": name, "wait_ms": wait_ms}));
     };
@@ -65,6 +68,7 @@ fn timeouts_behind_a_shared_claim_are_an_overload() {
     give_up("one-timeout", 20);
     for _ in 0..10 {
         give_up("standby", 20);
+        give_up("two-standbys", 20);
         give_up("non-blocking", 0);
     }
     wait_for("the overload", || {
@@ -74,7 +78,7 @@ fn timeouts_behind_a_shared_claim_are_an_overload() {
     });
 
     let locks: Vec<Value> = serde_json::from_str(&out(&run(&["list", "--json"]))).unwrap();
-    assert_eq!(locks.len(), 4);
+    assert_eq!(locks.len(), 5);
     for lock in locks {
         assert_eq!(lock["overloaded"] == true, lock["name"] == "busy", "{lock}");
     }
