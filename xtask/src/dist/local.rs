@@ -132,6 +132,10 @@ fn compile(root: &Path) -> io::Result<PathBuf> {
     build.args(["--message-format", "json-render-diagnostics"]);
     clear_package_env(&mut build);
     let output = build.stderr(Stdio::inherit()).output()?;
+    if !output.status.success() {
+        let message = format!("`cargo build` failed ({})", output.status);
+        return Err(io::Error::other(message));
+    }
 
     // Cargo names the file, since its settings can move the target directory.
     let executable = |line: &str| {
@@ -140,9 +144,7 @@ fn compile(root: &Path) -> io::Result<PathBuf> {
     };
     let messages = String::from_utf8_lossy(&output.stdout);
     let binary = messages.lines().rev().find_map(executable);
-    binary
-        .filter(|_| output.status.success())
-        .ok_or_else(|| io::Error::other(format!("`cargo build` failed ({})", output.status)))
+    binary.ok_or_else(|| io::Error::other("`cargo build` named no executable"))
 }
 
 /// Writes the package to `folder`. The licences lie beside `binary`.
