@@ -332,7 +332,8 @@ impl Lock {
     /// # Errors
     /// The errors of [`Lock::acquire`], and
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the store was down at the
-    /// timeout, or the client was too overloaded to send the request.
+    /// timeout, or the client was too overloaded to send the request. In the first heartbeat
+    /// interval of an outage, the result can still be `None`.
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the claim from the queue and leaves nothing behind.
