@@ -11,12 +11,16 @@ import jakarta.persistence.Inheritance;
 import jakarta.persistence.InheritanceType;
 import jakarta.persistence.ManyToOne;
 import jakarta.persistence.OneToMany;
+import jakarta.persistence.criteria.CriteriaBuilder;
 import jakarta.persistence.criteria.CriteriaQuery;
 import jakarta.persistence.criteria.Join;
 import jakarta.persistence.criteria.JoinType;
+import jakarta.persistence.criteria.Path;
+import jakarta.persistence.criteria.Predicate;
 import jakarta.persistence.criteria.Root;
 import java.util.List;
 import java.util.Set;
+import java.util.function.Function;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
@@ -201,17 +205,28 @@ class FetchJoinTest {
 
   @Test
   void aConditionOnTheFetchJoinKeepsItsResult() {
-    Supplier<Team> withSecondSeat =
-        () -> {
-          CriteriaQuery<Team> query = entities.getCriteriaBuilder().createQuery(Team.class);
-          Root<Team> team = query.from(Team.class);
-          Join<?, ?> seats = (Join<?, ?>) team.fetch("seats", JoinType.LEFT);
-          seats.on(entities.getCriteriaBuilder().equal(seats.get("id"), 2L));
-          team.fetch("plan");
-          return entities.createQuery(query).getSingleResult();
-        };
+    CriteriaBuilder builder = entities.getCriteriaBuilder();
 
-    assertMembers(withSecondSeat, "seats", 2L);
+    assertMembers(() -> teamWithSeats(id -> builder.equal(id, 2L)), "seats", 2L);
+  }
+
+  @Test
+  void aDisjunctionOnTheFetchJoinKeepsItsResult() {
+    CriteriaBuilder builder = entities.getCriteriaBuilder();
+    Function<Path<Long>, Predicate> secondOrFourth =
+        id -> builder.or(builder.equal(id, 2L), builder.equal(id, 4L));
+
+    assertMembers(() -> teamWithSeats(secondOrFourth), "seats", 2L);
+  }
+
+  /** Fetches the plan, and the seats whose ID meets the condition. */
+  private Team teamWithSeats(Function<Path<Long>, Predicate> condition) {
+    CriteriaQuery<Team> query = entities.getCriteriaBuilder().createQuery(Team.class);
+    Root<Team> team = query.from(Team.class);
+    Join<?, ?> seats = (Join<?, ?>) team.fetch("seats", JoinType.LEFT);
+    seats.on(condition.apply(seats.get("id")));
+    team.fetch("plan");
+    return entities.createQuery(query).getSingleResult();
   }
 
   private Team team(String from) {

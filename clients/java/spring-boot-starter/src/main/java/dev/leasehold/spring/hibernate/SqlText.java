@@ -40,9 +40,10 @@ final class SqlText {
 
   /**
    * A derived table, as for a subclass, or a further join condition. Hibernate puts the mapping's
-   * own restriction in parentheses, and that one applies to the stored members too.
+   * own restriction in parentheses, and that one applies to the stored members too. A query's
+   * disjunction has parentheses as well, but only a query has parameters.
    */
-  private static final Pattern NARROWED_JOIN = Pattern.compile("\\(select | and (?!\\()");
+  private static final Pattern NARROWED_JOIN = Pattern.compile("\\(select | and (?!\\()|\\?");
 
   private static final Pattern TARGET =
       Pattern.compile(
