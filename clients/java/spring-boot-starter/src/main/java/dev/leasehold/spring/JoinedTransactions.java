@@ -51,10 +51,8 @@ final class JoinedTransactions {
 
     // Many methods never use those entities, so this must not fail even with verify=fail.
     if (inheritsEntities(call)) {
-      // Each method has a child logger, so that a false alarm can be silenced. Spring Boot would
-      // drop the `$` of a nested class from a property's name.
       String method = ClassUtils.getQualifiedMethodName(call.getMethod());
-      String logger = Findings.LOGGER + ".unfenced." + method.replace('$', '.');
+      String logger = loggerOf(method);
 
       findings.advise(
           logger,
@@ -65,6 +63,19 @@ final class JoinedTransactions {
                   + " logging.level.%s=error")
               .formatted(method, logger));
     }
+  }
+
+  /**
+   * Returns the child logger that silences a false alarm. Spring Boot would drop the {@code $} of a
+   * nested class from a property's name, and all letters outside ASCII.
+   */
+  static String loggerOf(String method) {
+    StringBuilder logger = new StringBuilder(Findings.LOGGER + ".unfenced.");
+
+    for (char letter : method.replace('$', '.').toCharArray()) {
+      logger.append(letter < 0x80 ? String.valueOf(letter) : "u%04x".formatted((int) letter));
+    }
+    return logger.toString();
   }
 
   private boolean inheritsEntities(MethodInvocation call) {
