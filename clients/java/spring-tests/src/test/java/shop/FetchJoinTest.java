@@ -139,6 +139,7 @@ class FetchJoinTest {
         "insert into Team (id, plan_id, nextPlan_id) values (1, 1, 1)",
         "insert into Person (id, team_id) values (1, 1), (2, 1)",
         "insert into Seat (dtype, id, team_id, plan_id) values ('Seat', 1, 1, null), ('GuestSeat', 2, 1, 1)",
+        "insert into Seat (dtype, id) values ('Seat', 4)",
         "insert into Note (id, team_id) values (1, 1), (2, 1)",
         "insert into Alarm (id) values (2)",
         "insert into Room (id, team_id) values (1, 1)",
@@ -165,6 +166,7 @@ class FetchJoinTest {
           seats  | Team t left join fetch t.seats join fetch t.plan where t.id = 1
           seats  | Team t join fetch t.plan left join fetch t.seats where t.id = 1
           seats  | Team t join fetch t.seats join fetch t.plan join t.nextPlan order by t.id
+          seats  | Team t left join fetch t.seats join fetch t.plan order by abs(t.id)
           seats  | Plan p, Team t left join fetch t.seats join fetch t.plan where t.nextPlan = p
           notes  | Team t left join fetch t.notes join fetch t.plan
           people | Team t left join fetch t.people join fetch t.plan
@@ -207,24 +209,53 @@ class FetchJoinTest {
   void aConditionOnTheFetchJoinKeepsItsResult() {
     CriteriaBuilder builder = entities.getCriteriaBuilder();
 
-    assertMembers(() -> teamWithSeats(id -> builder.equal(id, 2L)), "seats", 2L);
+    assertMembers(() -> teamWithSeats(seat -> builder.equal(seat.get("id"), 2L)), "seats", 2L);
   }
 
   @Test
   void aDisjunctionOnTheFetchJoinKeepsItsResult() {
     CriteriaBuilder builder = entities.getCriteriaBuilder();
-    Function<Path<Long>, Predicate> secondOrFourth =
-        id -> builder.or(builder.equal(id, 2L), builder.equal(id, 4L));
+    Function<Path<?>, Predicate> condition =
+        seat -> builder.or(seat.get("plan").isNotNull(), seat.get("team").isNull());
 
-    assertMembers(() -> teamWithSeats(secondOrFourth), "seats", 2L);
+    assertMembers(() -> teamWithSeats(condition), "seats", 2L);
   }
 
-  /** Fetches the plan, and the seats whose ID meets the condition. */
-  private Team teamWithSeats(Function<Path<Long>, Predicate> condition) {
+  @Test
+  void aSumOnTheFetchJoinKeepsItsResult() {
+    CriteriaBuilder builder = entities.getCriteriaBuilder();
+    Function<Path<?>, Predicate> condition =
+        seat -> builder.equal(builder.sum(seat.<Long>get("id"), 1L), 3L);
+
+    assertMembers(() -> teamWithSeats(condition), "seats", 2L);
+  }
+
+  @Test
+  void aMethodThatTakesTheIdSeesNewMembersBesideAnUnflushedOne() {
+    SmallJpaApp.withOpenInView(
+        app,
+        () -> {
+          Team team = team("Team t left join fetch t.seats join fetch t.plan");
+          team.seats.add(entities.find(Seat.class, 4L));
+          otherHost.execute("insert into Seat (dtype, id, team_id) values ('Seat', 3, 1)");
+
+          runFenced(
+              team.id,
+              () ->
+                  assertThat(entities.find(Team.class, 1L).seats)
+                      .extracting(seat -> seat.id)
+                      .contains(1L, 2L, 3L));
+
+          assertThat(team.seats).extracting(seat -> seat.id).contains(4L);
+        });
+  }
+
+  /** Fetches the plan, and the seats that meet the condition. */
+  private Team teamWithSeats(Function<Path<?>, Predicate> condition) {
     CriteriaQuery<Team> query = entities.getCriteriaBuilder().createQuery(Team.class);
     Root<Team> team = query.from(Team.class);
     Join<?, ?> seats = (Join<?, ?>) team.fetch("seats", JoinType.LEFT);
-    seats.on(condition.apply(seats.get("id")));
+    seats.on(condition.apply(seats));
     team.fetch("plan");
     return entities.createQuery(query).getSingleResult();
   }
@@ -246,18 +277,23 @@ class FetchJoinTest {
               "insert into Note (id, team_id) values (3, 1)",
               "insert into Room (id, team_id) values (3, 1)");
 
-          Scopes.BODY.set(
+          runFenced(
+              user,
               () ->
                   assertThat((Set<?>) ReflectionTestUtils.getField(team, collection))
                       .extracting(
                           entities.getEntityManagerFactory().getPersistenceUnitUtil()
                               ::getIdentifier)
                       .containsExactlyInAnyOrder((Object[]) ids));
-          try {
-            app.bean(Scopes.class).fencedWith(user);
-          } finally {
-            Scopes.BODY.remove();
-          }
         });
+  }
+
+  private void runFenced(Object argument, Runnable body) {
+    Scopes.BODY.set(body);
+    try {
+      app.bean(Scopes.class).fencedWith(argument);
+    } finally {
+      Scopes.BODY.remove();
+    }
   }
 }

@@ -97,7 +97,7 @@ final class CollectionMerge {
   /** Even a complete result of a filtered query may have members that no longer pass the filter. */
   private boolean mayMisleadMethod() {
     boolean differs = !rows.isSame(rows.snapshotOf(own), rows.of(stored), /* mayBeRounded= */ true);
-    return differs || refresh.history.mayBeFiltered(entry, tables());
+    return differs || mayBeFiltered();
   }
 
   private void mergeInDoubt(Doubt doubt) {
@@ -129,9 +129,7 @@ final class CollectionMerge {
 
   private void installStandIn() {
     boolean mayHideMembers =
-        own.wasInitialized()
-            && refresh.history.mayBeFiltered(entry, tables())
-            && rows.of(own).size() < rows.of(stored).size();
+        own.wasInitialized() && mayBeFiltered() && rows.of(own).size() < rows.of(stored).size();
 
     StandIn standIn = StandIn.install(refresh, owner, property, own, stored);
     if (mayHideMembers) {
@@ -180,17 +178,26 @@ final class CollectionMerge {
   }
 
   private @Nullable Doubt findDoubt() {
-    Set<String> tables = tables();
-    if (refresh.history.mayBeFiltered(entry, tables)) {
+    if (mayBeFiltered()) {
       return Doubt.FILTERED;
     }
 
     // Hibernate never stores an inverse collection that the application has assigned.
     boolean isAssigned = role.isInverse() && own.isDirectlyAccessible() && owner.note.isLoaded;
-    if (isAssigned || !refresh.history.directWritesSince(owner.note, tables).isEmpty()) {
+    if (isAssigned || !refresh.history.directWritesSince(owner.note, tables()).isEmpty()) {
       return Doubt.OWN_WRITE;
     }
     return isSupported() ? null : Doubt.UNSUPPORTED;
+  }
+
+  /**
+   * A stand-in also suits a complete collection, and spares the caller's unflushed changes. So a
+   * join is trusted to keep all members only if the method cannot get one.
+   */
+  private boolean mayBeFiltered() {
+    Set<String> tables = tables();
+    return refresh.history.mayBeFiltered(entry, tables)
+        || (refresh.history.wasInnerJoined(entry, tables) && canStandIn());
   }
 
   private boolean isSupported() {

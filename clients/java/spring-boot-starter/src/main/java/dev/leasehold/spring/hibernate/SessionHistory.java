@@ -104,6 +104,7 @@ final class SessionHistory implements SessionEventListener {
   private final Set<CollectionEntry> flushed = Collections.newSetFromMap(new WeakHashMap<>());
 
   private final Set<String> filteredTables = new HashSet<>();
+  private final Set<String> innerJoinedTables = new HashSet<>();
 
   /** For each kind of direct write, the value of {@code writeCount} after the last one. */
   private final Map<SqlText.Write, Long> directWrites = new HashMap<>();
@@ -212,6 +213,7 @@ final class SessionHistory implements SessionEventListener {
     }
 
     filteredTables.addAll(hasFilters() ? text.tables() : text.filteredTables());
+    innerJoinedTables.addAll(text.innerJoinedTables());
 
     // While a query's result is open, further statements load its eager associations.
     ResourceRegistry open =
@@ -338,6 +340,10 @@ final class SessionHistory implements SessionEventListener {
 
   boolean mayBeFiltered(CollectionEntry collection, Set<String> tables) {
     return !lazilyLoaded.contains(collection) && !Collections.disjoint(filteredTables, tables);
+  }
+
+  boolean wasInnerJoined(CollectionEntry collection, Set<String> tables) {
+    return !lazilyLoaded.contains(collection) && !Collections.disjoint(innerJoinedTables, tables);
   }
 
   boolean hasWrittenSince(Note note) {

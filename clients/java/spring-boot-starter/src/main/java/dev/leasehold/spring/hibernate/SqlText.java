@@ -36,14 +36,14 @@ final class SqlText {
   private static final Pattern KEY_JOIN =
       Pattern.compile(
           "(?<! left) join \\S+ (\\w+) on \\1\\.[^\\s=]+="
-              + "([a-z]+\\d+)_\\d+\\.[\\w\"`]+(?=$| (left|join|where) )");
+              + "([a-z]+\\d+)_\\d+\\.[\\w\"`]+(?=$| (left|join|where|order) )");
 
   /**
    * A derived table, as for a subclass, or a further join condition. Hibernate puts the mapping's
    * own restriction in parentheses, and that one applies to the stored members too. A query's
-   * disjunction has parentheses as well, but only a query has parameters.
+   * condition can start with one as well, so a disjunction or a parameter always counts.
    */
-  private static final Pattern NARROWED_JOIN = Pattern.compile("\\(select | and (?!\\()|\\?");
+  private static final Pattern NARROWED_JOIN = Pattern.compile("\\(select | and (?!\\()| or |\\?");
 
   private static final Pattern TARGET =
       Pattern.compile(
@@ -120,6 +120,17 @@ final class SqlText {
 
     boolean mayFilter = !restricted.isEmpty() || mayDropMembers(joins, where, roots);
     return mayFilter ? names(TABLE, joins) : Set.of();
+  }
+
+  /** Returns the joined tables, if an inner join of any kind follows the first join. */
+  Set<String> innerJoinedTables() {
+    int firstJoin = text.indexOf(" join ");
+    if (firstJoin < 0) {
+      return Set.of();
+    }
+
+    String joins = text.substring(firstJoin + 1);
+    return INNER_JOIN.matcher(joins).find() ? names(TABLE, joins) : Set.of();
   }
 
   /** A further inner join drops the rows that have no partner. */
