@@ -62,7 +62,7 @@ def test_an_inner_section_cannot_write_after_a_downgrade(locks: Locks, name: str
     with locks.write_lock(name, reentrant=True) as held:
         held.downgrade()
         with locks.read_lock(name, reentrant=True) as inner:
-            assert inner is held
+            assert inner == held
         with pytest.raises(InvalidRequest, match="another kind"):
             locks.write_lock(name, reentrant=True).__enter__()
 

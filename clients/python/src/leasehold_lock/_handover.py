@@ -15,6 +15,7 @@ from ._hold import Hold
 from ._lease import HELD, LOST
 from ._options import Duration, seconds
 from ._protocol import Message, encode, log, now
+from ._section import Section
 from ._threads import Flow
 
 # The range of TTLs that the agent accepts, in seconds.
@@ -27,7 +28,7 @@ _RESUME_TIMEOUT = 30.0
 _FREE_TIMEOUT = 5.0
 
 
-def detach(hold: Hold, ttl: Duration) -> Flow[str]:
+def detach(hold: Hold, ttl: Duration, inner_section: Section | None) -> Flow[str]:
     """Leave a lock in the store, and return its ticket. Once this is sent, the hold is over."""
     duration = seconds("ttl", ttl)
     connection = hold.connection
@@ -43,7 +44,7 @@ def detach(hold: Hold, ttl: Duration) -> Flow[str]:
     call = Call(connection, _DETACH_TIMEOUT)
     try:
         with connection.mutex:
-            _check_detachable(hold)
+            _check_detachable(hold, inner_section)
             hold.ending = call
             hold.is_detached = True
             # This only changes the state of the lease, and sends nothing.
@@ -71,10 +72,13 @@ def detach(hold: Hold, ttl: Duration) -> Flow[str]:
         raise
 
 
-def _check_detachable(hold: Hold) -> None:
+def _check_detachable(hold: Hold, inner_section: Section | None) -> None:
     if hold.state is not HELD:
         raise hold.error()
-    if len(hold.sections) > 1 or hold.threads:
+
+    # Once an inner section has ended, the one that remains is its caller's.
+    has_ended = inner_section is not None and inner_section not in hold.sections
+    if len(hold.sections) > 1 or has_ended or hold.threads:
         user = "a thread of `to_thread`" if hold.threads else "an outer block"
         raise InvalidRequest(f"the lock {hold.name!r} cannot be detached while {user} uses it")
 

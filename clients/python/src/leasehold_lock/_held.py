@@ -22,6 +22,7 @@ from ._fence_call import fence_connection, fence_with, require_awaited
 from ._hold import Hold
 from ._lease import LOST
 from ._options import Duration, OnLost, seconds
+from ._section import Section
 from ._tasks import response_future, run_async
 from ._threads import Flow, run
 
@@ -40,10 +41,15 @@ _OMITTED = object()
 
 
 class BaseHeld:
-    """What `Held` and `AsyncHeld` have in common. Any thread or task may use one."""
+    """What `Held` and `AsyncHeld` have in common. Any thread or task may use one.
 
-    def __init__(self, hold: Hold) -> None:
+    Each entry of a re-entrant lock has its own handle. The handles of one hold are equal.
+    """
+
+    def __init__(self, hold: Hold, inner_section: Section | None = None) -> None:
         self._hold = hold
+        self._inner_section = inner_section
+        """The section that has re-entered the hold; `None` for the outermost handle."""
         grant = hold.grant_message
         self.name = hold.name
         self.token = int(grant["token"])
@@ -138,6 +144,19 @@ class BaseHeld:
         self._hold.cooldown_end = protocol.now() + self._hold.min_hold
         return self._hold.change("check", {"min_hold_ms": milliseconds})
 
+    def _detach(self, ttl: Duration) -> Flow[str]:
+        return handover.detach(self._hold, ttl, self._inner_section)
+
+    def _end_entry(self) -> Hold | None:
+        """End this handle's entry. Return the hold if it must now be released."""
+        return self._inner_section.release() if self._inner_section else self._hold
+
+    def __eq__(self, other: object) -> bool:
+        return self._hold is other._hold if isinstance(other, BaseHeld) else NotImplemented
+
+    def __hash__(self) -> int:
+        return hash(self._hold)
+
     def __repr__(self) -> str:
         left = self._hold.left(protocol.now()) if self._hold.is_live() else 0.0
         return f"<{type(self).__name__} {self.name!r} token={self.token} left={left:.3f}>"
@@ -185,14 +204,18 @@ class Held(BaseHeld):
         This hold is then over, and the end of its block releases nothing. If this call is
         interrupted or times out, the lock is released.
         """
-        return run(handover.detach(self._hold, ttl))
+        return run(self._detach(ttl))
 
     def release(self) -> None:
-        """Release this hold, from any thread. Raise `Lost` if it was lost before."""
-        release(self._hold)
+        """Release this hold, from any thread. Raise `Lost` if it was lost before.
 
-        # Even this handle can fence an async connection. Raise if such a call was never awaited.
-        require_awaited(self._hold)
+        The handle of an inner entry of a re-entrant lock ends only that entry.
+        """
+        if hold := self._end_entry():
+            release(hold)
+            # Even this handle can fence an async connection. Raise if that was never awaited.
+            require_awaited(hold)
+
         if self._hold.state is LOST:
             raise self._hold.error()
 
@@ -241,7 +264,7 @@ class AsyncHeld(BaseHeld):
         This hold is then over, and the end of its block releases nothing. If this call is
         cancelled or times out, the lock is released.
         """
-        return await self._run(handover.detach(self._hold, ttl))
+        return await self._run(self._detach(ttl))
 
     async def to_thread(self, work: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Do what `asyncio.to_thread` does, and keep the lock until the thread has finished.
@@ -263,10 +286,14 @@ class AsyncHeld(BaseHeld):
         return await asyncio.to_thread(work_under_lock)
 
     async def release(self) -> None:
-        """Release this hold, from any task. Raise `Lost` if it was lost before."""
-        await release_async(self._hold, self._hold.begin_release())
+        """Release this hold, from any task. Raise `Lost` if it was lost before.
 
-        require_awaited(self._hold)
+        The handle of an inner entry of a re-entrant lock ends only that entry.
+        """
+        if hold := self._end_entry():
+            await release_async(hold, hold.begin_release())
+            require_awaited(hold)
+
         if self._hold.state is LOST:
             self._exempt_task_from_cancellation()
             raise self._hold.error()

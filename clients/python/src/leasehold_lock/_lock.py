@@ -6,8 +6,8 @@ passes it to the exit. `release()` has to find its section by the owner instead.
 those of `docs/internals/protocol.md`.
 
 A section's `hold` is the internal state of its grant, which re-entrant sections share, and its
-`held` is the handle for user code. A `Flow` is a generator that yields what it waits for; `run` and
-`run_async` do the waiting.
+`held` is its own handle for user code. A `Flow` is a generator that yields what it waits for; `run`
+and `run_async` do the waiting.
 """
 
 from __future__ import annotations
@@ -123,7 +123,7 @@ class BaseLock:
             hold = section.hold = outer._hold
             hold.sections.add(section)
             yield from hold.check(0.0)
-            section.held = outer
+            section.held = handle(hold, section)
         else:
             acquisition = self._acquisition(self._scope.pool, connect, self.name, request)
             try:

@@ -59,6 +59,8 @@ class Section:
     owner: Callable[[], object]
     """Returns the thread, greenlet or task. Weak, so that Python can close an abandoned task."""
     on_close: Callable[[], None] | None = None
+    _expects_exit = False
+    """Whether `__enter__` began it, so that an `__exit__` follows."""
     _task: weakref.ref[Task] | None = None
     """The task to cancel if the lock is lost."""
     _cancelled: weakref.ref[Task] | None = None
@@ -86,8 +88,10 @@ class Section:
         """Return the section for a call of `__enter__` from this frame."""
         section = _unentered.pop(frame, None)
         if section is None:
-            return Section()
-        section.is_paired = True
+            section = Section()
+            section._expects_exit = True
+            return section
+        section.is_paired = section._expects_exit = True
         section._frame = id(frame), frame.f_code  # the frame itself would keep its locals alive
         return section
 
@@ -103,7 +107,14 @@ class Section:
         self.table = None
         if self.on_close:
             self.on_close()
+        return self._leave_hold()
 
+    def release(self) -> Hold | None:
+        """End an inner section through its handle. Return what `close` does. May be repeated."""
+        # A block stays in the table, or its exit would close an outer section in its place.
+        return self._leave_hold() if self._expects_exit else self.close()
+
+    def _leave_hold(self) -> Hold | None:
         hold = self.hold
         if hold is None:
             return None

@@ -1,0 +1,189 @@
+"""Each entry of a re-entrant lock has its own handle, which cannot end an outer entry."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+
+import pytest
+
+from conftest import LIMIT
+from leasehold_lock import InvalidRequest, Lock, Locks, Lost
+
+
+def release_after_acquire(lock: Lock) -> None:
+    lock.acquire()
+    held = lock.held
+    held.release()
+    held.release()
+
+
+def release_in_block(lock: Lock) -> None:
+    with lock as held:
+        held.release()
+        lock.held.release()
+
+
+def release_after_block(lock: Lock) -> None:
+    with lock as held:
+        pass
+    held.release()
+
+
+def release_in_exit_stack(lock: Lock) -> None:
+    with ExitStack() as stack:
+        stack.enter_context(lock).release()
+
+
+def release_in_wrapper(lock: Lock) -> None:
+    lock.__enter__().release()
+    lock.__exit__(None, None, None)
+
+
+def release_in_another_thread(lock: Lock) -> None:
+    lock.acquire()
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(lock.held.release).result()
+
+
+def detach_after_release(lock: Lock) -> None:
+    with lock as held:
+        held.release()
+        with pytest.raises(InvalidRequest, match="an outer block"):
+            held.detach(60)
+
+
+@contextmanager
+def acquired(lock: Lock) -> Iterator[None]:
+    lock.acquire()
+    yield
+    lock.release()
+
+
+@pytest.mark.parametrize("is_block", [True, False], ids=["with", "acquire"])
+@pytest.mark.parametrize(
+    "inner",
+    [
+        release_after_acquire,
+        release_in_block,
+        release_after_block,
+        release_in_exit_stack,
+        release_in_wrapper,
+        release_in_another_thread,
+        detach_after_release,
+    ],
+)
+def test_an_inner_handle_ends_only_its_entry(
+    locks: Locks, name: str, inner: Callable[[Lock], None], is_block: bool
+) -> None:
+    lock = locks.lock(name, reentrant=True)
+
+    with lock if is_block else acquired(lock):
+        for each in (lock, locks.lock(name, reentrant=True)):
+            inner(each)
+
+            assert lock.owned()
+            assert not locks.lock(name).acquire(blocking=False)
+
+    assert not lock.locked()
+
+
+async def release_after_acquire_async(lock: Lock) -> None:
+    await lock.acquire_async()
+    held = lock.held
+    await held.release()
+    await asyncio.create_task(held.release())
+
+
+async def release_in_async_block(lock: Lock) -> None:
+    async with lock as held:
+        await held.release()
+        with pytest.raises(InvalidRequest, match="an outer block"):
+            await held.detach(60)
+
+
+async def release_on_cancellation(lock: Lock) -> None:
+    with pytest.raises(TimeoutError):
+        async with lock as held, asyncio.timeout(0):
+            try:
+                await asyncio.sleep(LIMIT)
+            finally:
+                await held.release()
+
+
+@pytest.mark.parametrize(
+    "inner", [release_after_acquire_async, release_in_async_block, release_on_cancellation]
+)
+def test_an_inner_handle_of_a_task_ends_only_its_entry(
+    locks: Locks, name: str, inner: Callable[[Lock], Awaitable[None]]
+) -> None:
+    async def main() -> None:
+        lock = locks.lock(name, reentrant=True)
+        await lock.acquire_async()
+
+        await inner(lock)
+
+        assert await lock.owned_async()
+        assert not await locks.lock(name).acquire_async(blocking=False)
+        await lock.release_async()
+        assert not await lock.locked_async()
+
+    asyncio.run(main())
+
+
+def test_an_inner_handle_checks_and_fences_while_held(locks: Locks, name: str) -> None:
+    lock = locks.lock(name, reentrant=True)
+
+    with lock as outer, lock as inner:
+        inner.release()
+
+        inner.check()
+        assert inner.fences() == outer.fences()
+        assert inner in {outer}
+
+    with pytest.raises(Lost, match="was released"):
+        inner.check()
+    with lock as later:
+        assert later != outer
+
+
+def test_the_outermost_handle_frees_the_lock_anywhere(locks: Locks, name: str) -> None:
+    lock = locks.lock(name, reentrant=True)
+
+    with lock as outer, lock, ThreadPoolExecutor(1) as pool:
+        pool.submit(outer.release).result()
+
+        assert not lock.locked()
+
+
+@pytest.mark.parametrize("detaches", [False, True])
+def test_the_last_entry_ends_the_hold(locks: Locks, name: str, detaches: bool) -> None:
+    lock = locks.lock(name, reentrant=True)
+    with lock:
+        lock.acquire()
+
+    if detaches:
+        with locks.resume(lock.held.detach(60)):
+            pass
+    else:
+        lock.held.release()
+
+    assert not lock.locked()
+
+
+def test_an_inner_release_reports_a_loss(locks: Locks, name: str) -> None:
+    lost = threading.Event()
+    lock = locks.lock(name, reentrant=True, on_lost=lost.set)
+    lock.acquire()
+    lock.acquire()
+    locks.revoke(name)
+    assert lost.wait(LIMIT)
+
+    with pytest.raises(Lost):
+        lock.held.release()
+
+    with pytest.raises(Lost):
+        lock.release()
