@@ -1,10 +1,11 @@
-"""The locks for redis-py, while the client is still connected to an old primary."""
+"""The locks for redis-py, while the client or the agent is still connected to an old primary."""
 
 from __future__ import annotations
 
 import math
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -18,7 +19,7 @@ from kombu.transport.redis import PrefixedStrictRedis
 from redis.exceptions import LockNotOwnedError
 from redis.sentinel import MasterNotFoundError
 
-from conftest import LIMIT
+from conftest import LIMIT, eventually
 from drop_in import STYLES, Application, Server
 from failovers import Proxy, Sentinel, sentinel_server
 from leasehold_lock.compat import _scripts, _waiter
@@ -98,6 +99,12 @@ def move_agent(old: Server) -> None:
     for client in old.admin.client_list():
         if client["name"].startswith("leasehold"):
             old.admin.client_kill_filter(_id=client["id"])
+
+
+def move_client(app: Application, proxy: Proxy, new: Server) -> None:
+    """Switch the proxy. Only the application's connections end, as by an idle timeout."""
+    proxy.target = new.port
+    app.call(app.client.connection_pool.disconnect)
 
 
 @pytest.mark.parametrize("is_first_lock", [True, False])
@@ -269,6 +276,79 @@ def test_a_waiter_on_the_old_primary_ends_no_hold(
     assert new.admin.get("a") == holder.local.token
     proxied.call(holder.release)
     assert not new.admin.exists("a")
+
+
+def test_the_agent_follows_a_proxy(
+    proxied: Application, proxy: Proxy, old: Server, new: Server
+) -> None:
+    use_first_lock(proxied)
+    move_client(proxied, proxy, new)
+    lock = proxied.lock("a", timeout=600, thread_local=False)
+
+    assert proxied.call(lock.acquire, blocking=False)
+
+    assert lock.fence
+    assert new.admin.get("a") == lock.local.token
+    assert not old.admin.exists("a")
+    proxied.call(lock.release)
+
+
+@pytest.mark.usefixtures("unchecked_grants")
+def test_a_release_makes_the_agent_follow_a_proxy(
+    proxied: Application, proxy: Proxy, new: Server
+) -> None:
+    use_first_lock(proxied)
+    move_client(proxied, proxy, new)
+    use_first_lock(proxied)
+    lock = proxied.lock("a", timeout=30)
+
+    assert proxied.call(lock.acquire)
+
+    assert new.admin.exists("a")
+    proxied.call(lock.release)
+
+
+@pytest.mark.usefixtures("unchecked_grants")
+def test_a_hold_on_the_old_server_outlasts_a_reconnect(
+    proxied: Application, proxy: Proxy, old: Server, new: Server
+) -> None:
+    holder = proxied.lock("a", timeout=600, thread_local=False)
+    waiter = proxied.lock("a", timeout=30, thread_local=False)
+    assert proxied.call(holder.acquire)
+    move_client(proxied, proxy, new)
+    with ThreadPoolExecutor(1) as threads:
+        other = proxied.lock("b", timeout=600)
+        assert proxied.call(other.acquire)
+        proxied.call(other.release)
+
+        waiting = threads.submit(proxied.call, waiter.acquire, blocking_timeout=LIMIT)
+        eventually(lambda: waiting.done() or old.count_waiters() == 1)
+        assert not waiting.done()
+        assert old.admin.get("a") == holder.local.token
+
+        # As with redis-py, the holder learns that its client's server lacks the key.
+        with pytest.raises(LockNotOwnedError):
+            proxied.call(holder.release)
+        assert waiting.result()
+
+    assert new.admin.get("a") == waiter.local.token
+    proxied.call(waiter.release)
+    assert not old.admin.exists("a")
+
+
+def test_a_custom_pool_keeps_the_agent_after_a_switch(proxy: Proxy, new: Server) -> None:
+    class Metered(redis.ConnectionPool):
+        pass
+
+    with redis.Redis.from_pool(Metered(host="127.0.0.1", port=proxy.port)) as client:
+        with Lock(client, "a"):
+            proxy.target = new.port
+        client.connection_pool.disconnect()
+
+        lock = Lock(client, "a", blocking=False)
+        with lock:
+            assert lock.fence
+            assert new.admin.exists("a")
 
 
 def test_a_connection_class_may_choose_its_server(old: Server, new: Server) -> None:

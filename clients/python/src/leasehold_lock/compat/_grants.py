@@ -24,6 +24,7 @@ from .._lease import LOST
 from .._protocol import RESPONSE_TIMEOUT, encode, now
 from . import _scripts as scripts
 from ._clients import options_of, uses_sentinel
+from ._stores import Store
 from ._transports import Transport
 
 LOCK_DELAY_MS = 1
@@ -60,8 +61,9 @@ class Token(bytes):
 class Grant:
     """One successful `acquire`."""
 
-    def __init__(self, hold: Hold, alias: bytes | None) -> None:
+    def __init__(self, hold: Hold, store: Store, alias: bytes | None) -> None:
         self.hold = hold
+        self.store = store
         self.key = hold.name.encode()
         self.value = f"{hold.grant_message['claim']}+{LOCK_DELAY_MS}".encode()
         self.alias = alias
@@ -100,10 +102,10 @@ class Grant:
         await transport.evaluate(scripts.DELETE, self.value)
         return False
 
-    def register(self, url: str) -> Token:
+    def register(self) -> Token:
         """Keep the grant until it is over. Return its token."""
         _grants[self.value] = self
-        _latest[url, self.key] = self
+        _latest[self.store.url, self.key] = self
         self.hold.listen(self._on_lost)
 
         token = Token(self.value)
@@ -193,6 +195,9 @@ class Grant:
             elif may_be_on_old_primary:
                 # The agent has found the key, so it was not lost.
                 was_owned = True
+                # If it is the agent that is on the old primary, no `acquire` may ever notice.
+                if not uses_sentinel(transport.client):
+                    self.store.reconnect(self.hold.pool)
             return was_owned
         except BaseException:
             self._can_retry_release = was_owned

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import Any, NoReturn
@@ -15,6 +16,11 @@ from ._eligibility import Ineligible
 
 Provider = Callable[[], Any]
 """The method `get_credentials` of a credential provider."""
+
+_MIN_RECONNECT_INTERVAL = 5.0
+"""In seconds. If it is the client that stays on an old server, reconnecting does not help."""
+
+_reconnects = itertools.count(1)
 
 
 class Store:
@@ -33,6 +39,7 @@ class Store:
 
         self._provider = provider
         self._locks: Locks | None = None
+        self._next_reconnect = 0.0
         self._bypass_reason = ""
         self._bypass_deadline = 0.0
 
@@ -51,6 +58,29 @@ class Store:
             # With a fallback, the locks would have other keys than those of redis-py.
             self._locks = connect(url, fallback="none", credentials=credentials)
         return self._locks._pool
+
+    def successor(self, pool: Pool) -> Pool:
+        """Return the pool that has replaced this one, or else the same."""
+        return self._locks._pool if self._locks else pool
+
+    def reconnect(self, pool: Pool) -> None:
+        """Replace a pool, so that later acquires reach the server that the address now leads to.
+
+        Redis never closes the agent's idle connection, which is a subscriber. The holds and waits
+        of the old pool keep it until they end.
+        """
+        if pool is not self.successor(pool) or now() < self._next_reconnect:
+            return
+        self._next_reconnect = now() + _MIN_RECONNECT_INTERVAL
+
+        # The agent shares its connection to the store among clients with the same URL and label.
+        label = f"reconnect {next(_reconnects)}"
+        url = pool.hello["url"]
+        locks = connect(url, fallback="none", label=label, credentials=pool.credentials)
+
+        # Otherwise an outage would look like a server that the agent can never reach.
+        locks._pool.has_seen_store = True
+        self._locks = locks
 
     def bypass(self, reason: str, duration: float) -> NoReturn:
         """Use redis-py's own lock now, and for so many seconds without trying the agent."""

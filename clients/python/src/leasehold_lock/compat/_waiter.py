@@ -88,6 +88,7 @@ class Waiter:
         self._store = store_of(transport.client)
         self._pool = self._store.pool(transport.client)
         self._is_stock = is_stock(transport.client)
+        self._has_reconnected = False
 
         self._deadline = now() + wait
         self._reconnect_deadline = now() + max(wait, _RECONNECT_TIMEOUT)
@@ -174,6 +175,11 @@ class Waiter:
         name = transport.key.decode()
         earlier = grants.find_latest(self._store.url, transport.key)
 
+        # A holder from before a reconnect may have its key only on the old server, so wait there.
+        self._pool = self._store.successor(self._pool)
+        if earlier and earlier.store is self._store:
+            self._pool = earlier.hold.pool
+
         starts_short = self._ttl > _MAX_WAITER_TTL and not self._store.has_old_agent
         request = self._request(name, _INITIAL_TTL if starts_short else self._ttl)
 
@@ -188,7 +194,7 @@ class Waiter:
             if earlier:
                 earlier.mark_deleted()
 
-            grant = Grant(hold, self._alias)
+            grant = Grant(hold, self._store, self._alias)
             # The agent learns of the long TTL first, so that it always deletes such a key.
             notice = grant.announce_ttl(self._ttl) if starts_short else None
             has_key = await self._take_up(grant, starts_short=starts_short)
@@ -201,8 +207,8 @@ class Waiter:
                     return await self._attempt()
 
             if not has_key:
-                await self._discard_missing(grant)
-                return False
+                can_retry = await self._discard_missing(grant)
+                return can_retry and await self._attempt()
 
             is_answered = notice is None or notice.response is not None
             # As in redis-py, a tiny timeout may be over before `acquire` returns.
@@ -212,14 +218,17 @@ class Waiter:
                 return False
 
             hold.outlasts_lease = starts_short
-            self._lock.local.token = grant.register(self._store.url)
+            self._lock.local.token = grant.register()
             return True
         except BaseException:
             acquisition.abandon()
             raise
 
-    async def _discard_missing(self, grant: Grant) -> None:
-        """Release a grant whose key the client does not find. Raise unless the key was lost."""
+    async def _discard_missing(self, grant: Grant) -> bool:
+        """Release a grant whose key the client does not find.
+
+        Return true if the agent has reconnected, and false if the key was lost. Otherwise raise.
+        """
         transport = self._transport
         result = await grant.locate(transport)
         is_elsewhere = result == scripts.KEY_IS_CHANGED
@@ -227,12 +236,32 @@ class Waiter:
             is_elsewhere = await chooses_another_server(transport, self._store, grant.value)
         was_in_store = await grant.discard(transport)
 
+        # The agent may be the one that has stayed on an old server.
+        if was_in_store and result != scripts.KEY_IS_CHANGED and self._reconnect():
+            return True
+
         # A missing key alone does not justify redis-py's lock: the client may still be connected to
         # an old primary, where that lock would exclude no other process.
         if is_elsewhere:
             raise Ineligible(_CHANGES_KEYS)
         if was_in_store:
             raise _OtherServer(is_transient=bool(result) or uses_sentinel(transport.client))
+        return False
+
+    def _reconnect(self) -> bool:
+        """Return whether the next attempt has a newer connection to Redis. This happens once."""
+        # The agent follows Sentinel by itself, and no connection finds the keys of another shard.
+        client = self._transport.client
+        is_useless = uses_sentinel(client) or type(client) in self._store.routing_kinds
+        if is_useless or self._has_reconnected:
+            return False
+
+        self._store.reconnect(self._pool)
+        self._has_reconnected = self._is_pool_replaced()
+        return self._has_reconnected
+
+    def _is_pool_replaced(self) -> bool:
+        return self._store.successor(self._pool) is not self._pool
 
     def _request(self, name: str, ttl: float) -> Message:
         request = {"name": name, "ttl_ms": round(ttl * 1000), "lock_delay_ms": LOCK_DELAY_MS}
@@ -309,7 +338,8 @@ class Waiter:
             return await grant.evaluate(self._transport, scripts.SET_EXPIRY, expiry_ms)
 
         # A prefix or a server may depend on the name or the caller, so each grant is checked.
-        if not self._is_stock:
+        # So is one from a connection that may lead to an old server.
+        if not self._is_stock or self._is_pool_replaced():
             return await grant.evaluate(self._transport, scripts.HAS_VALUE)
 
         # Any other client may have called `select()`, which one check of its pool reveals.
