@@ -541,6 +541,17 @@ final class AgentHold implements Hold {
     }
   }
 
+  /** The handles of all levels of a re-entrant lock are equal. */
+  @Override
+  public boolean equals(@Nullable Object other) {
+    return this == (other instanceof InnerHold inner ? inner.shared() : other);
+  }
+
+  @Override
+  public int hashCode() {
+    return System.identityHashCode(this);
+  }
+
   @Override
   public String toString() {
     String token = grant.response().text("token");

@@ -105,6 +105,9 @@ public interface LeaseLock extends Lock {
   /**
    * Returns this thread's hold, which has the fencing token and reports a loss. It is present from
    * {@code lock()} to the last {@code unlock()}, also after a loss. Do not release it directly.
+   *
+   * <p>After re-entering, the result is an equal hold whose release leaves the lock held, and does
+   * not replace {@code unlock()}.
    */
   Optional<Hold> currentHold();
 

@@ -110,7 +110,7 @@ final class SingleLock extends AbstractLeaseLock {
       }
       adopt(hold.get(), terms, maxHold == 0);
     } else {
-      entry.enter(side, maxHold(terms));
+      entry.enter(side, maxHold(terms), new InnerHold(entry, client.background));
     }
     return true;
   }
@@ -120,7 +120,7 @@ final class SingleLock extends AbstractLeaseLock {
       hold.context().setThread(Thread.currentThread(), true);
       ThreadHold entry = client.threadHolds.add(owner(), hold);
       entry.isOfMultiLock = isOfMultiLock;
-      entry.enter(side, maxHold(terms));
+      entry.enter(side, maxHold(terms), hold);
     } catch (Error e) {
       client.abort(e);
       throw e;
@@ -297,7 +297,7 @@ final class SingleLock extends AbstractLeaseLock {
   @Override
   public Optional<Hold> currentHold() {
     ThreadHold entry = entry();
-    return entry == null || count(entry) == 0 ? Optional.empty() : Optional.of(entry.hold);
+    return entry == null || count(entry) == 0 ? Optional.empty() : Optional.of(entry.handle(side));
   }
 
   /** Returns the holders of this side in the store. */

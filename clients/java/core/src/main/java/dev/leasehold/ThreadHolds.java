@@ -45,8 +45,9 @@ final class ThreadHolds {
 
   /**
    * A call that has locked and is not yet unlocked. Its maximum hold may be {@link Clock#NEVER}.
+   * Its handle is the hold itself, or an {@link InnerHold} if the call has re-entered the lock.
    */
-  private record Level(Side side, long maxHold) {}
+  private record Level(Side side, long maxHold, Hold handle) {}
 
   /** One hold of one thread. Only that thread changes it. */
   static final class ThreadHold {
@@ -67,13 +68,16 @@ final class ThreadHolds {
     /** The outermost first. */
     private final Deque<Level> levels = new ArrayDeque<>(1);
 
+    /** The handle of the first level since the last unlock. Any thread may read it. */
+    private volatile @Nullable Hold outermost;
+
     ThreadHold(Owner owner, AgentHold hold) {
       this.owner = owner;
       this.hold = hold;
     }
 
-    void enter(Side side, long maxHold) {
-      levels.addLast(new Level(side, maxHold));
+    void enter(Side side, long maxHold, Hold handle) {
+      levels.addLast(new Level(side, maxHold, handle));
       count(side, 1);
     }
 
@@ -85,6 +89,23 @@ final class ThreadHolds {
       }
       outwards.remove();
       count(side, -1);
+      outermost = levels.isEmpty() ? null : levels.getFirst().handle();
+    }
+
+    /** Returns the handle of the innermost level of this side, which must have one. */
+    Hold handle(Side side) {
+      Iterator<Level> outwards = levels.descendingIterator();
+      Level level = outwards.next();
+      while (level.side() != side) {
+        level = outwards.next();
+      }
+      return level.handle();
+    }
+
+    /** Returns whether a level has outlasted those around it, as a reader may outlast a writer. */
+    @SuppressWarnings("ReferenceEquality") // the handles of all levels are equal
+    boolean isOutermost(InnerHold handle) {
+      return outermost == handle;
     }
 
     /** Returns the longest maximum hold that a level requested, or {@link Clock#NEVER}. */

@@ -43,6 +43,59 @@ class LeaseLockTest extends Fixture {
   }
 
   @Test
+  void anInnerHoldCannotReleaseTheOuterOne() throws Exception {
+    LeaseLock lock = client().getLock(name);
+    LeaseLock remote = client().getLock(name);
+    lock.lock(1, HOURS);
+    Hold outer = lock.currentHold().orElseThrow();
+    lock.lock(1, HOURS);
+    Hold inner = lock.currentHold().orElseThrow();
+
+    inner.release();
+    result(inner.releaseAsync());
+    lock.unlock();
+    inner.close();
+    assertThatThrownBy(inner::letExpire).isInstanceOf(InvalidRequestException.class);
+
+    assertThat(remote.tryLock()).isFalse();
+    inner.check();
+    assertThat(inner.fences()).isEqualTo(outer.fences());
+    assertThat(inner).isEqualTo(outer).hasSameHashCodeAs(outer);
+    assertThat(outer).isEqualTo(inner);
+    lock.unlock();
+    inner.release();
+    until(() -> !remote.isLocked());
+  }
+
+  @Test
+  void theOutermostHoldFreesTheLockFromAnyThread() throws Exception {
+    LeaseReadWriteLock lock = client().getReadWriteLock(name);
+    lock.writeLock().lock();
+    lock.readLock().lock();
+    Hold reader = lock.readLock().currentHold().orElseThrow();
+    reader.release();
+    assertThat(lock.writeLock().isHeldByCurrentThread()).isTrue();
+    lock.writeLock().unlock();
+
+    result(onOtherThread(reader::releaseAsync));
+
+    assertThat(client().getReadWriteLock(name).writeLock().tryLock()).isTrue();
+  }
+
+  @Test
+  void theReleaseOfAnInnerHoldReportsALoss() throws Exception {
+    LeaseLock lock = client().getLock(name);
+    lock.lock();
+    lock.lock();
+    Hold inner = lock.currentHold().orElseThrow();
+
+    client().getLock(name).forceUnlock();
+    result(lossOf(inner));
+
+    assertThatThrownBy(inner::release).isInstanceOf(LockLostException.class);
+  }
+
+  @Test
   void aFairLockServesTwoClientsInArrivalOrder() throws Exception {
     List<Leasehold> clients = List.of(client(), client());
     LeaseLock first = clients.get(1).getFairLock(name);

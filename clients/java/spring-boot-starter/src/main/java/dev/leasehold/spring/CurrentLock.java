@@ -18,7 +18,8 @@ public final class CurrentLock {
 
   /**
    * Returns the hold of the innermost {@link Locked} method, which has the fencing token. Do not
-   * release or detach it.
+   * release or detach it. A method that has re-entered its locks gets a hold of its own, whose
+   * release leaves them held.
    *
    * @throws IllegalStateException if this thread is not running such a method
    */

@@ -3,6 +3,7 @@ package dev.leasehold.spring;
 import dev.leasehold.Fence;
 import dev.leasehold.Hold;
 import dev.leasehold.LockLostException;
+import dev.leasehold.LossReason;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collections;
@@ -22,8 +23,13 @@ import java.util.function.Consumer;
  *
  * <p>There can be several if the method has several names, or re-enters a lock of an outer method.
  * The {@code members} are those holds, and {@code tokens} has only the method's own locks.
+ *
+ * <p>If the method has only re-entered locks, {@code isReentered} is true, and a release leaves
+ * them to the outer methods.
  */
-record HoldGroup(List<String> names, List<Hold> members, Map<String, Long> tokens) implements Hold {
+record HoldGroup(
+    List<String> names, List<Hold> members, Map<String, Long> tokens, boolean isReentered)
+    implements Hold {
   /** Returns a hold for the names. For each of them, one of the candidates must have the lock. */
   static Hold of(List<String> names, List<Hold> candidates) {
     Set<String> wanted = new HashSet<>(names);
@@ -45,7 +51,14 @@ record HoldGroup(List<String> names, List<Hold> members, Map<String, Long> token
     boolean isWhole = members.size() == 1 && members.get(0).name().equals(names.get(0));
     return isWhole
         ? members.get(0)
-        : new HoldGroup(names, members, Collections.unmodifiableMap(tokens));
+        : new HoldGroup(names, members, Collections.unmodifiableMap(tokens), false);
+  }
+
+  /** Like {@link #of}, for a method whose locks all belong to outer methods. */
+  static Hold reentered(List<String> names, List<Hold> outer) {
+    Hold hold = of(names, outer);
+    List<Hold> members = hold instanceof HoldGroup group ? group.members() : List.of(hold);
+    return new HoldGroup(names, members, hold.tokens(), true);
   }
 
   /** Returns the names whose lock none of the holds has. */
@@ -146,12 +159,26 @@ record HoldGroup(List<String> names, List<Hold> members, Map<String, Long> token
 
   @Override
   public void release() {
-    throw notTheOwner();
+    if (!isReentered) {
+      throw notTheOwner();
+    }
+
+    // Like any release, it reports a loss, and does nothing once the lock is released.
+    try {
+      check();
+    } catch (LockLostException loss) {
+      if (loss.reason() != LossReason.RELEASED) {
+        throw loss;
+      }
+    }
   }
 
   @Override
   public CompletableFuture<Void> releaseAsync() {
-    throw notTheOwner();
+    if (!isReentered) {
+      throw notTheOwner();
+    }
+    return CompletableFuture.runAsync(this::release, Runnable::run);
   }
 
   private IllegalStateException notTheOwner() {

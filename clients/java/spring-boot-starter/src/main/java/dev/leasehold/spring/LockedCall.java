@@ -130,7 +130,9 @@ final class LockedCall {
     // The locks of an outer @Locked method are used as they are. A lock that the caller took with
     // lock() counts as missing, and is entered once more, since the caller may unlock it before the
     // transaction completes.
-    return missing.isEmpty() ? proceed(HoldGroup.of(names, outer)) : holdUntilReturn(members);
+    return missing.isEmpty()
+        ? proceed(HoldGroup.reentered(names, outer))
+        : holdUntilReturn(members);
   }
 
   private @Nullable Object proceed(Hold hold) throws Throwable {

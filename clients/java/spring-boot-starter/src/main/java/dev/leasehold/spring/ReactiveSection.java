@@ -227,7 +227,7 @@ final class ReactiveSection {
     List<Hold> outer = borrowed.stream().flatMap(section -> section.holds().stream()).toList();
     List<String> missing = HoldGroup.missing(names, outer);
     if (missing.isEmpty()) {
-      hold = HoldGroup.of(names, outer);
+      hold = HoldGroup.reentered(names, outer);
       return Mono.just(true);
     }
 

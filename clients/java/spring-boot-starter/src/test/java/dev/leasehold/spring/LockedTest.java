@@ -198,6 +198,27 @@ class LockedTest {
   }
 
   @Test
+  void aNestedMethodCannotEndItsCallersHold() throws Exception {
+    Callable<Boolean> nested =
+        () -> {
+          Hold hold = CurrentLock.hold();
+          hold.release();
+          hold.releaseAsync().join();
+          assertThatThrownBy(() -> hold.detach(Duration.ofHours(1)))
+              .isInstanceOf(RuntimeException.class);
+          hold.check();
+          return hold.fences().containsKey("nested") && isLocked("nested");
+        };
+
+    assertThat(service.run("nested", () -> service.run("nested", nested))).isTrue();
+    locks.getLock("nested").lock();
+    assertThat(service.run("nested", nested)).isTrue();
+    locks.getLock("nested").unlock();
+
+    assertThat(isLocked("nested")).isFalse();
+  }
+
+  @Test
   void aLostHoldThatWasNeverUnlockedDoesNotFailLaterCallsOnItsThread() throws Exception {
     Lock registered = new LeaseholdLockRegistry(locks, "", LockOptions.defaults()).obtain("stale");
     locks.getLock("stale").lock();

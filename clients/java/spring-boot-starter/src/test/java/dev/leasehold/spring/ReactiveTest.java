@@ -253,6 +253,19 @@ class ReactiveTest {
     assertThat(isSame.block()).isTrue();
   }
 
+  @Test
+  void aNestedMethodCannotReleaseItsCallersLock() {
+    Mono<Boolean> nested =
+        service.mono(
+            "a",
+            () -> {
+              CurrentLock.hold().release();
+              return Mono.just(isLocked("a"));
+            });
+
+    assertThat(service.mono("a", () -> nested).block()).isTrue();
+  }
+
   /** Reads a balance, and writes it a moment later. */
   private static Mono<Integer> increment(AtomicInteger balance) {
     return Mono.fromSupplier(balance::get)
