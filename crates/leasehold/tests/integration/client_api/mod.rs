@@ -151,6 +151,21 @@ async fn owner_reenters_without_request_to_store() {
 }
 
 #[tokio::test]
+async fn inner_guard_cannot_end_the_outer_hold() {
+    let client = connect(&MemoryStore::new()).await;
+    let lock = client.mutex("a").unwrap().owner(Owner::new());
+    let outer = lock.acquire().await.unwrap();
+
+    drop(lock.acquire().await.unwrap());
+    let detached = lock.acquire().await.unwrap().detach().await;
+
+    assert_eq!(detached.unwrap_err().kind(), ErrorKind::Config);
+    let rival = client.mutex("a").unwrap();
+    assert!(rival.try_acquire().await.unwrap().is_none());
+    assert_eq!(outer.release().await.unwrap(), Released::Released);
+}
+
+#[tokio::test]
 async fn cancelled_acquire_leaves_nothing_behind() {
     let store = MemoryStore::new();
     let one = connect(&store).await;
