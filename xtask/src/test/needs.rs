@@ -62,7 +62,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         "galera" => &[&[Mariadb, Galera]],
         "cross_process" | "nested" | "shared_store" => &[&[Redis, Postgres]],
         "databases" => &[&SQL],
-        "fence" | "lock_sets" | "units" => &[&SQL, &[Redis]],
+        "fence" | "idle_clients" | "lock_sets" | "units" => &[&SQL, &[Redis]],
         "free_rows" | "group_commit" | "transactions" => &[&SQL, &[Pgbouncer]],
         "many_locks" => &[&SQL, &[Pgbouncer, Redis]],
         "database_errors" | "database_limits" | "database_settings" => &[&SQL, &[Pgbouncer]],

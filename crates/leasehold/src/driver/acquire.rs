@@ -112,6 +112,8 @@ impl Driver {
         limit: WaitLimit,
         set_began_at: Option<Instant>,
     ) -> Result<Option<Arc<ActiveHold>>, Error> {
+        let limit = self.wake_within(limit).await;
+
         // A single attempt needs no deadline, since its one request has a timeout of its own.
         let (mode, deadline) = match limit {
             WaitLimit::Once | WaitLimit::For(Duration::ZERO) => (QueueMode::Once, Instant::FAR),

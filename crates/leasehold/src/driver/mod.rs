@@ -23,6 +23,7 @@ mod retries;
 mod slots;
 mod timers;
 mod waits;
+mod wake;
 mod watch;
 
 pub(crate) use acquire::{LockSpec, PreparedLock, WaitLimit};

@@ -192,6 +192,13 @@ pub trait Engine: Send + Sync + fmt::Debug {
         0
     }
 
+    /// Reconnects if this engine has left its connection closed for lack of work. The future
+    /// completes after one attempt, whatever its result. `None` if there is nothing to wait for.
+    #[doc(hidden)]
+    fn wake(&self) -> Option<EngineFuture<()>> {
+        None
+    }
+
     /// True if locks can move to another store, which does not know their cooldowns.
     #[doc(hidden)]
     fn can_switch_stores(&self) -> bool {

@@ -46,6 +46,8 @@ mod free_rows;
 mod galera;
 #[cfg(feature = "_servers")]
 mod group_commit;
+#[cfg(feature = "_servers")]
+mod idle_clients;
 mod killed_clients;
 mod kinds;
 #[cfg(feature = "_servers")]

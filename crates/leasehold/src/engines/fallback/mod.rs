@@ -356,6 +356,10 @@ impl Engine for FallbackEngine {
         first.map_or(0, |store| store.shard_of(resource))
     }
 
+    fn wake(&self) -> Option<EngineFuture<()>> {
+        self.shared.second.get()?.wake()
+    }
+
     fn can_switch_stores(&self) -> bool {
         true
     }

@@ -373,6 +373,10 @@ struct MysqlOpener {
     writes_lock_table: AtomicBool,
 }
 
+/// A client without work for this long closes its connections, since their pings would keep a
+/// database from scaling to zero. Without pings, the server would soon close them anyway.
+const MAX_IDLE_TIME: Duration = Duration::from_secs(300);
+
 impl Opener for MysqlOpener {
     type Session = Session;
 
@@ -382,7 +386,15 @@ impl Opener for MysqlOpener {
             .store(settings.writes_lock_table, Ordering::Relaxed);
 
         let setup_sql = self.setup_sql(&settings);
-        Ok(Session::new(conn, settings, setup_sql, &self.runtime))
+        let claims = self.claims.clone();
+        let needs_pings = move || claims.idle_time() < MAX_IDLE_TIME;
+        Ok(Session::new(
+            conn,
+            settings,
+            setup_sql,
+            needs_pings,
+            &self.runtime,
+        ))
     }
 
     fn endpoint(&self) -> String {
@@ -435,7 +447,9 @@ impl MysqlOpener {
             #[cfg(target_os = "linux")]
             socket::limit_retransmissions(&conn, address);
 
-            let mut settings = ServerSettings::read(&mut conn).await.map_err(to_error)?;
+            let mut settings = ServerSettings::read(&mut conn, address)
+                .await
+                .map_err(to_error)?;
             if !settings.is_writable {
                 return Err(error_codes::read_only_error(endpoint));
             }

@@ -5,9 +5,12 @@ use super::settings::ServerSettings;
 use crate::engines::record::support::link::IoTask;
 use crate::error::Error;
 use crate::runtime::{Runtime, Unpoisoned};
+use futures_util::future::{Either, select};
 use leasehold_core::Instant;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error as MyError, Params, Row, Value};
+use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -18,10 +21,13 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long a healthy connection is idle before a ping, and how long the ping may take.
 const PING_INTERVAL: Duration = Duration::from_secs(15);
 
+/// How long a connection is idle before its socket is watched. A busy one thus pays nothing for that.
+const WATCH_DELAY: Duration = Duration::from_secs(1);
+
 /// A handle to a connection.
 pub(super) struct Session {
     pub(super) settings: ServerSettings,
-    requests: mpsc::UnboundedSender<(Query, oneshot::Sender<Results>)>,
+    requests: mpsc::UnboundedSender<Request>,
     /// When the server last responded, by a clock that counts suspend.
     last_used: Arc<Mutex<Instant>>,
     runtime: Runtime,
@@ -41,6 +47,8 @@ pub(super) struct ScriptError {
 }
 
 type Results = Result<Vec<QueryResult>, ScriptError>;
+
+type Request = (Query, oneshot::Sender<Results>);
 
 enum Query {
     Prepared(String, Vec<Value>),
@@ -70,21 +78,24 @@ impl Query {
 }
 
 impl Session {
-    /// Returns the handle, and the task that serves it until the connection becomes unusable.
+    /// Returns the handle, and the task that serves it until the connection becomes unusable, or
+    /// a ping is due and `needs_pings` is false.
     pub(super) fn new(
         conn: Conn,
         settings: ServerSettings,
         setup_sql: String,
+        needs_pings: impl Fn() -> bool + Send + 'static,
         runtime: &Runtime,
     ) -> (Session, IoTask) {
         let last_used = Arc::new(Mutex::new(runtime.now()));
         let (requests, inbox) = mpsc::unbounded_channel();
         let connection = Connection {
             conn,
+            address: settings.address,
             setup_sql,
             multi_statement: true,
         };
-        let io_task = connection.serve(inbox, Arc::clone(&last_used), runtime.clone());
+        let io_task = connection.serve(inbox, needs_pings, Arc::clone(&last_used), runtime.clone());
 
         (
             Session {
@@ -143,6 +154,11 @@ impl Session {
 
 struct Connection {
     conn: Conn,
+    #[cfg_attr(
+        not(target_os = "linux"),
+        allow(dead_code, reason = "only Linux watches the socket")
+    )]
+    address: SocketAddr,
     /// Never executed here: errors quote it as the remedy for a missing table or privilege.
     setup_sql: String,
     /// False once the server or a proxy has rejected several statements in one request.
@@ -152,16 +168,18 @@ struct Connection {
 impl Connection {
     async fn serve(
         mut self,
-        mut inbox: mpsc::UnboundedReceiver<(Query, oneshot::Sender<Results>)>,
+        mut inbox: mpsc::UnboundedReceiver<Request>,
+        needs_pings: impl Fn() -> bool,
         last_used: Arc<Mutex<Instant>>,
         runtime: Runtime,
     ) {
         loop {
-            let is_usable = match Runtime::timeout(PING_INTERVAL, inbox.recv()).await {
+            let is_usable = match self.next_request(&mut inbox).await {
                 // The caller has given up, so its query must not take effect later.
                 Some(Some((_, reply))) if reply.is_closed() => continue,
                 Some(Some((query, reply))) => self.respond(query, reply).await,
                 Some(None) => false,
+                None if !needs_pings() => false,
                 None => {
                     matches!(
                         Runtime::timeout(PING_INTERVAL, self.conn.ping()).await,
@@ -174,6 +192,29 @@ impl Connection {
                 return;
             }
             *last_used.locked() = runtime.now();
+        }
+    }
+
+    /// Returns what `inbox` yields, or `None` if it is time for a ping.
+    async fn next_request(
+        &mut self,
+        inbox: &mut mpsc::UnboundedReceiver<Request>,
+    ) -> Option<Option<Request>> {
+        if let Some(received) = Runtime::timeout(WATCH_DELAY, inbox.recv()).await {
+            return Some(received);
+        }
+
+        // A server speaks unasked only to close the connection. The ping then fails, and not the
+        // next request.
+        #[cfg(target_os = "linux")]
+        let closed = super::socket::readable(&self.conn, self.address);
+        #[cfg(not(target_os = "linux"))]
+        let closed = std::future::pending::<()>();
+
+        let received = Runtime::timeout(PING_INTERVAL.saturating_sub(WATCH_DELAY), inbox.recv());
+        match select(pin!(closed), pin!(received)).await {
+            Either::Left(_) => None,
+            Either::Right((received, _)) => received,
         }
     }
 
@@ -247,5 +288,42 @@ impl Connection {
         }
 
         Err(std::io::Error::other("the server returned too few results for a script").into())
+    }
+}
+
+#[cfg(all(test, unix, feature = "_servers"))]
+mod tests {
+    use super::*;
+    use leasehold_testkit::mysql::MysqlServer;
+
+    /// Returns true if the connection is still open after its first ping was due.
+    async fn outlives_ping(server: &MysqlServer, needs_pings: bool) -> bool {
+        let runtime = Runtime::with_thread("session").unwrap();
+        let address = SocketAddr::from(([127, 0, 0, 1], server.port()));
+        let url = server.url("mysql") + "?prefer_socket=false";
+        let mut conn = Conn::from_url(url).await.unwrap();
+        let settings = ServerSettings::read(&mut conn, address).await.unwrap();
+        let (session, io_task) =
+            Session::new(conn, settings, String::new(), move || needs_pings, &runtime);
+        tokio::spawn(io_task);
+
+        for delay in [WATCH_DELAY, PING_INTERVAL] {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            tokio::time::pause();
+            tokio::time::advance(delay).await;
+            tokio::time::resume();
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+
+        runtime.stop();
+        session.run("SELECT 1", Vec::new()).await.is_ok()
+    }
+
+    #[tokio::test]
+    async fn connection_without_need_for_pings_is_closed() {
+        let server = MysqlServer::start();
+
+        assert!(outlives_ping(&server, true).await);
+        assert!(!outlives_ping(&server, false).await);
     }
 }

@@ -3,6 +3,7 @@
 use super::WRITABLE;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error as MyError};
+use std::net::SocketAddr;
 
 pub(super) const AUTOINC_RISK: &str =
     "a write that waits for one lock's row can block the renewals of all other locks";
@@ -12,6 +13,7 @@ pub(super) const AUTOINC_REMEDY: &str =
 
 /// What a new connection has learned about its server.
 pub(super) struct ServerSettings {
+    pub(super) address: SocketAddr,
     pub(super) is_writable: bool,
     /// The account, as `NAME@HOST`.
     pub(super) user: String,
@@ -28,7 +30,10 @@ pub(super) struct ServerSettings {
 }
 
 impl ServerSettings {
-    pub(super) async fn read(conn: &mut Conn) -> Result<ServerSettings, MyError> {
+    pub(super) async fn read(
+        conn: &mut Conn,
+        address: SocketAddr,
+    ) -> Result<ServerSettings, MyError> {
         let sql = format!(
             "SELECT {WRITABLE}, CURRENT_USER(), @@max_allowed_packet, @@innodb_autoinc_lock_mode = 0, VERSION() LIKE '%MariaDB%'"
         );
@@ -41,6 +46,7 @@ impl ServerSettings {
         let max_packet = driver_limit.min(server_limit);
         let is_galera = is_galera(conn).await?;
         Ok(ServerSettings {
+            address,
             is_writable,
             user,
             max_packet,

@@ -1,10 +1,12 @@
 //! A client's open claims, which the engine keeps, and to which a store delivers notifications.
 
+mod activity;
 mod cached_record;
 mod open_claim;
 mod open_locks;
 mod uncontended;
 
+pub(crate) use activity::Sleeper;
 pub(crate) use cached_record::CachedRecord;
 pub(crate) use open_claim::{ForeignQueue, OpenClaim, Stage};
 pub(crate) use uncontended::UncontendedHold;
@@ -12,15 +14,18 @@ pub(crate) use uncontended::UncontendedHold;
 use super::store::Notification;
 use crate::engine::{Event, EventSender};
 use crate::runtime::{Runtime, Unpoisoned};
+use activity::Activity;
 use leasehold_core::{ClaimId, PermitRequest, ResourceName};
 use open_locks::OpenLocks;
 use rustc_hash::FxHashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 /// This client's open claims, and the sender for their events. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Claims {
     pub(crate) events: EventSender,
+    pub(crate) activity: Arc<Activity>,
     runtime: Runtime,
     open: Arc<Mutex<FxHashMap<ClaimId, OpenClaim>>>,
     locks: Arc<Mutex<OpenLocks>>,
@@ -30,6 +35,7 @@ impl Claims {
     pub(crate) fn new(events: EventSender, runtime: &Runtime) -> Claims {
         Claims {
             events,
+            activity: Arc::new(Activity::new(runtime)),
             runtime: runtime.clone(),
             open: Arc::default(),
             locks: Arc::default(),
@@ -74,6 +80,14 @@ impl Claims {
 
     pub(crate) fn holds_any_lock(&self) -> bool {
         self.open().values().any(OpenClaim::is_granted)
+    }
+
+    /// How long this client has had no work. A claim counts until its release is confirmed.
+    pub(crate) fn idle_time(&self) -> Duration {
+        if !self.open().is_empty() {
+            return Duration::ZERO;
+        }
+        self.activity.idle_time()
     }
 
     pub(crate) fn locks(&self) -> MutexGuard<'_, OpenLocks> {

@@ -12,6 +12,7 @@ use crate::engines::record::store::{Change, RecordStore, TIME_ZERO, Write};
 use crate::error::Error;
 use leasehold_core::ResourceName;
 use leasehold_core::access::{AccessOperation, AccessRecord, AccessReply, AccessRequest};
+use std::time::Duration;
 
 impl<S: RecordStore> Locks<S> {
     /// Executes a request, and returns the state of the record after it. An append takes one round
@@ -23,6 +24,16 @@ impl<S: RecordStore> Locks<S> {
             request.history = S::TIMELINE_MARKER.into();
         }
         let request = &request;
+
+        // An access lease is renewed only rarely, and all locks of this client depend on it.
+        let activity = &self.claims.activity;
+        match request.operation() {
+            AccessOperation::Look => {}
+            AccessOperation::Leave => activity.set_access_lease(Duration::ZERO),
+            AccessOperation::Join { .. } | AccessOperation::Renew { .. } => {
+                activity.set_access_lease(request.span);
+            }
+        }
 
         let name = ResourceName::reserved("access");
         if let Some(scheduler) = self.store.scheduler() {

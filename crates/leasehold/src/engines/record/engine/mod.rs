@@ -199,6 +199,14 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
         true
     }
 
+    fn wake(&self) -> Option<EngineFuture<()>> {
+        let attempt = self.shared.locks.claims.activity.wake()?;
+        Some(Box::pin(async {
+            attempt.await;
+            Ok(())
+        }))
+    }
+
     fn forget(&self, claim: ClaimId) {
         if let Some(name) = self.shared.locks.claims.remove(claim) {
             self.shared.poller.remove_waiter(claim, &name);

@@ -1,9 +1,11 @@
 //! A connection that reconnects automatically.
 //!
 //! A store provides an `Opener`, which makes one connection. A `Link` runs it in a background task,
-//! hands out the current session, and opens a new one whenever the connection ends.
+//! hands out the current session, and opens a new one whenever the connection ends. The links of
+//! a SQL database do so only while the client has work, since a connection wakes a database that
+//! has scaled to zero.
 
-use crate::engines::record::claims::Claims;
+use crate::engines::record::claims::{Claims, Sleeper};
 use crate::error::Error;
 use crate::net::dial;
 use crate::runtime::Runtime;
@@ -22,6 +24,9 @@ const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(50), Duration::from_s
 
 /// The maximum delay between two attempts of a client that holds a lock.
 const MAX_HOLDER_DELAY: Duration = Duration::from_millis(100);
+
+/// A client counts as idle after this time without work. A watch reads more often than that.
+const IDLE_DELAY: Duration = Duration::from_secs(5);
 
 /// Drives a connection's I/O. It completes when the connection ends, and closes it when dropped.
 pub(crate) type IoTask = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -56,6 +61,7 @@ pub(crate) struct Link<S> {
     /// The store's address, for messages.
     pub(crate) endpoint: String,
     state: watch::Receiver<State<S>>,
+    claims: Claims,
     signals: Arc<Signals>,
 }
 
@@ -65,8 +71,16 @@ struct Signals {
     close: Notify,
 }
 
+/// What a link without a connection does while its client has no work.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WhenIdle {
+    Reconnect,
+    Sleep,
+}
+
 #[derive(Debug)]
 enum State<S> {
+    /// An attempt is under way, or starts with the next request.
     Opening,
     Up(Arc<S>),
     /// The last attempt failed, and will be retried.
@@ -81,13 +95,23 @@ impl<S: Send + Sync + 'static> Link<S> {
         runtime: &Runtime,
         claims: Claims,
     ) -> Link<S> {
+        Link::start(opener, runtime, claims, WhenIdle::Reconnect)
+    }
+
+    fn start(
+        opener: Arc<impl Opener<Session = S>>,
+        runtime: &Runtime,
+        claims: Claims,
+        when_idle: WhenIdle,
+    ) -> Link<S> {
         let endpoint = opener.endpoint();
         let (sender, state) = watch::channel(State::Opening);
         let signals = Arc::new(Signals::default());
         let reconnector = Reconnector {
             opener,
             runtime: runtime.clone(),
-            claims,
+            claims: claims.clone(),
+            when_idle,
             state: sender,
             signals: Arc::clone(&signals),
         };
@@ -96,6 +120,7 @@ impl<S: Send + Sync + 'static> Link<S> {
         Link {
             endpoint,
             state,
+            claims,
             signals,
         }
     }
@@ -127,7 +152,10 @@ impl<S: Send + Sync + 'static> Link<S> {
             State::Down(_) => true,
         };
 
-        match self.state.clone().wait_for(is_settled).await.as_deref() {
+        let mut state = self.state.clone();
+        self.claims.activity.record_use();
+
+        match state.wait_for(is_settled).await.as_deref() {
             Ok(State::Up(session)) => Ok(Arc::clone(session)),
             Ok(State::Down(error)) => Err(error.clone()),
             Ok(State::Opening) | Err(_) => Err(closed_error()),
@@ -180,10 +208,11 @@ impl<O: Opener> Links<O> {
 
     pub(super) fn get_or_open(&self, index: usize) -> &Link<O::Session> {
         let open = || {
-            Link::new(
+            Link::start(
                 Arc::clone(&self.openers[index]),
                 &self.runtime,
                 self.claims.clone(),
+                WhenIdle::Sleep,
             )
         };
         self.links[index].get_or_init(open)
@@ -209,6 +238,7 @@ struct Reconnector<O: Opener> {
     opener: Arc<O>,
     runtime: Runtime,
     claims: Claims,
+    when_idle: WhenIdle,
     state: watch::Sender<State<O::Session>>,
     signals: Arc<Signals>,
 }
@@ -230,6 +260,7 @@ impl<O: Opener> Reconnector<O> {
         let mut is_first = true;
 
         loop {
+            let sleeper = self.sleep_while_idle().await;
             let opened =
                 dial::with_stall_timeout(&self.runtime, STEP_TIMEOUT, self.opener.open()).await;
             let has_timed_out = opened.is_none();
@@ -239,6 +270,7 @@ impl<O: Opener> Reconnector<O> {
             match opened.unwrap_or_else(|| Err(timed_out())) {
                 Ok((session, io_task)) => {
                     self.state.send_replace(State::Up(Arc::new(session)));
+                    drop(sleeper);
 
                     // Make the claims repeat their requests. None is still pending on the old
                     // connection: those failed when it ended.
@@ -256,13 +288,15 @@ impl<O: Opener> Reconnector<O> {
                     // The end of an established connection may be an outage, after which all
                     // clients reconnect at once. Servers limit connections, so a client without a
                     // lock lets the holders go first.
-                    if uptime > RETRY_DELAYS[1] && !self.claims.holds_any_lock() {
+                    let yields = uptime > RETRY_DELAYS[1] && !self.claims.holds_any_lock();
+                    if yields && !self.may_sleep() {
                         self.sleep_jittered(MAX_HOLDER_DELAY * 2).await;
                     }
                 }
 
                 Err(error) => {
                     self.state.send_replace(State::Down(error));
+                    drop(sleeper);
                     is_first = false;
 
                     let is_holder = self.claims.holds_any_lock();
@@ -283,6 +317,26 @@ impl<O: Opener> Reconnector<O> {
                 }
             }
         }
+    }
+
+    /// Waits until the client has work. Its calls then wait until the result is dropped.
+    async fn sleep_while_idle(&self) -> Option<Sleeper<'_>> {
+        if !self.may_sleep() {
+            return None;
+        }
+
+        // The next request must wait for a new attempt, and not get the error of an old one.
+        let sleeper = self.claims.activity.add_sleeper();
+        self.state.send_replace(State::Opening);
+        sleeper.sleep_while(|| self.may_sleep()).await;
+        Some(sleeper)
+    }
+
+    fn may_sleep(&self) -> bool {
+        // The link has one receiver, and each request that waits for a session has another.
+        self.when_idle == WhenIdle::Sleep
+            && self.state.receiver_count() == 1
+            && self.claims.idle_time() >= IDLE_DELAY
     }
 
     /// Sleeps for 50 to 100 % of `duration`, so that clients do not all reconnect at once.

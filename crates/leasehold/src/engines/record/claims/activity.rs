@@ -1,0 +1,126 @@
+//! Tracks whether a client has work, so that an idle one lets its database sleep.
+//!
+//! A database that scales to zero closes its connections, and starts again at the next one. So a
+//! connection that an idle client has lost is *asleep*: it is reopened only at the next call.
+
+use crate::runtime::{Runtime, Unpoisoned};
+use leasehold_core::Instant;
+use std::sync::Mutex;
+use std::time::Duration;
+use tokio::sync::{Notify, oneshot};
+
+/// The work of one client besides its claims.
+#[derive(Debug)]
+pub(crate) struct Activity {
+    runtime: Runtime,
+    state: Mutex<State>,
+    used: Notify,
+}
+
+#[derive(Debug)]
+struct State {
+    used_at: Instant,
+    /// When the access lease of a fallback ends.
+    access_until: Instant,
+    /// The connections that are asleep, or in their first attempt since.
+    sleepers: usize,
+    /// The calls that wait for those attempts, in arrival order. Dropping a sender ends its wait.
+    callers: Vec<oneshot::Sender<()>>,
+}
+
+impl Activity {
+    pub(super) fn new(runtime: &Runtime) -> Activity {
+        let now = runtime.now();
+        Activity {
+            runtime: runtime.clone(),
+            state: Mutex::new(State {
+                used_at: now,
+                access_until: now,
+                sleepers: 0,
+                callers: Vec::new(),
+            }),
+            used: Notify::new(),
+        }
+    }
+
+    /// Records a use of the store, which wakes the connections.
+    pub(crate) fn record_use(&self) {
+        let mut state = self.state.locked();
+        state.used_at = self.runtime.now();
+        let has_sleepers = state.sleepers > 0;
+        drop(state);
+
+        if has_sleepers {
+            self.used.notify_waiters();
+        }
+    }
+
+    /// Counts the next `duration` as work, and replaces the previous period.
+    pub(crate) fn set_access_lease(&self, duration: Duration) {
+        self.state.locked().access_until = self.runtime.now() + duration;
+    }
+
+    /// Wakes the connections, and returns a future that completes once each has made an attempt.
+    /// `None` if none is asleep.
+    pub(crate) fn wake(&self) -> Option<impl Future<Output = ()> + use<>> {
+        self.record_use();
+
+        let mut state = self.state.locked();
+        if state.sleepers == 0 {
+            return None;
+        }
+
+        let (sender, attempted) = oneshot::channel();
+        state.callers.push(sender);
+        Some(async { attempted.await.unwrap_or(()) })
+    }
+
+    pub(super) fn idle_time(&self) -> Duration {
+        let state = self.state.locked();
+        if !state.callers.is_empty() {
+            return Duration::ZERO;
+        }
+
+        let worked_until = state.used_at.max(state.access_until);
+        self.runtime.now().since(worked_until)
+    }
+
+    /// Counts a connection as asleep until the result is dropped.
+    pub(crate) fn add_sleeper(&self) -> Sleeper<'_> {
+        self.state.locked().sleepers += 1;
+        Sleeper(self)
+    }
+}
+
+/// A connection that is asleep, or in its first attempt since.
+pub(crate) struct Sleeper<'a>(&'a Activity);
+
+impl Sleeper<'_> {
+    /// Waits for the next use of the store, for as long as `is_idle` holds.
+    pub(crate) async fn sleep_while(&self, is_idle: impl Fn() -> bool) {
+        loop {
+            // Register before the check, so that a use between the two is not lost.
+            let used = self.0.used.notified();
+            if !is_idle() {
+                return;
+            }
+            used.await;
+        }
+    }
+}
+
+impl Drop for Sleeper<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state.locked();
+        state.sleepers -= 1;
+        if state.sleepers > 0 {
+            return;
+        }
+
+        // The attempt may have been slow, and the callers' requests are still to come.
+        state.used_at = self.0.runtime.now();
+        let callers = std::mem::take(&mut state.callers);
+        drop(state);
+        drop(callers);
+    }
+}
