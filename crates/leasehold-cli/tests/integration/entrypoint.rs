@@ -336,6 +336,33 @@ fn dead_programs_lock_is_kept_until_its_pipeline_exits() {
 }
 
 #[test]
+fn filter_of_the_agents_stderr_gets_the_end_of_its_input() {
+    let dir = TestDir::new();
+    let await_filter = "until test -e filtering; do sleep 0.05; done;";
+    let holder = format!("{await_filter} {HOLD_THROUGH_AGENT} echo last; : >up; exec sleep 300");
+    fs::write(dir.path("holder"), holder).unwrap();
+    let filter = "trap '' TERM; : >filtering; sort >log; : >ended
+        until test -e checked; do sleep 0.05; done";
+    fs::write(dir.path("filter"), filter).unwrap();
+    let command = entrypoint_with(&dir, &LONG_GRACE, "sh holder 2>&1 | sh filter");
+    let mut init = dir.start_command("init", command);
+    wait_for_file(&dir.path("up"));
+
+    init.signal("TERM");
+    wait_for_file(&dir.path("ended"));
+
+    let stderr_of = |pid: i32| fs::read_link(format!("/proc/{pid}/fd/2")).unwrap();
+    let agent = read_pid(&dir, "agent");
+    assert_eq!(stderr_of(agent), stderr_of(init.pid()));
+    assert_eq!(dir.read("log"), "last\n");
+    assert!(!is_free(&dir));
+
+    fs::write(dir.path("checked"), "").unwrap();
+    assert_eq!(init.wait().code(), Some(143));
+    assert!(is_free(&dir));
+}
+
+#[test]
 fn sibling_may_start_while_the_lock_is_held() {
     let dir = TestDir::new();
     let holder = format!("{HOLD_THROUGH_AGENT} : >held; exec sleep 300");

@@ -8,7 +8,7 @@
 //! has nothing to do with the client. A later stage of the client's pipeline also counts.
 
 use crate::os::procfs::{self, ProcessEntry};
-use crate::os::{EXITING_ENTRYPOINT_NAME, now};
+use crate::os::{EXITING_ENTRYPOINT_NAME, now, service};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,6 +25,7 @@ const SHELLS: [&str; 6] = ["sh", "ash", "bash", "dash", "ksh", "zsh"];
 
 const STDIN: i32 = 0;
 const STDOUT: i32 = 1;
+const STDERR: i32 = 2;
 
 /// A client's place below an entrypoint.
 pub struct Subprocesses {
@@ -119,11 +120,39 @@ impl Subprocesses {
     /// Returns once none is left, or it is clear that the entrypoint will not terminate them.
     pub async fn wait_for_exit(&self) {
         let deadline = now() + EXIT_TIMEOUT;
+        let must_wait = || {
+            ProcessEntry::all().any(|process| self.contains(&process))
+                && (now() < deadline || self.are_being_terminated())
+        };
 
-        while ProcessEntry::all().any(|process| self.contains(&process))
-            && (now() < deadline || self.are_being_terminated())
-        {
+        if must_wait() {
+            self.leave_pipeline();
+        }
+        while must_wait() {
             sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// The `filter` of `app 2>&1 | filter` runs until its input ends, and this agent may have
+    /// inherited that pipe. Each would wait for the other, so the agent moves its output to the
+    /// entrypoint's log.
+    fn leave_pipeline(&self) {
+        let Some(agent) = ProcessEntry::read(std::process::id().cast_signed()) else {
+            return;
+        };
+        let inputs: BTreeSet<String> = ProcessEntry::all()
+            .filter(|process| self.is_younger(process) && !self.is_unrelated(process))
+            .filter_map(|process| process.pipe(STDIN))
+            .collect();
+
+        let log = format!("/proc/{}/fd/{STDERR}", self.entrypoint.pid);
+        for descriptor in [STDOUT, STDERR] {
+            if agent
+                .pipe(descriptor)
+                .is_some_and(|pipe| inputs.contains(&pipe))
+            {
+                service::redirect_output(descriptor, &log);
+            }
         }
     }
 

@@ -1,11 +1,12 @@
 //! Process support for `agent` and `serve` on Unix.
 
 use crate::os::peer::{ClientConnection, ClientProcess, ProcessState};
-use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
+use rustix::fs::{Mode, OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::Errno;
 use rustix::process::{
     Pid, Resource, Rlimit, getppid, getrlimit, setpgid, setrlimit, test_kill_process,
 };
+use rustix::stdio::{dup2_stderr, dup2_stdout};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -32,6 +33,22 @@ pub fn raise_file_limit() {
 /// Leaves the caller's process group.
 pub fn leave_group() {
     let _ = setpgid(None, None);
+}
+
+/// Makes stdout (1) or stderr (2) append to `path`, or discard its output if that cannot be opened.
+pub fn redirect_output(descriptor: i32, path: &str) {
+    // A full pipe must not block this process, and a terminal must not become its own.
+    let flags = OFlags::WRONLY | OFlags::APPEND | OFlags::NONBLOCK | OFlags::NOCTTY;
+    let open = |path| rustix::fs::open(path, flags | OFlags::CLOEXEC, Mode::empty());
+    let Ok(file) = open(path).or_else(|_| open("/dev/null")) else {
+        return;
+    };
+
+    let _ = if descriptor == libc::STDOUT_FILENO {
+        dup2_stdout(file)
+    } else {
+        dup2_stderr(file)
+    };
 }
 
 /// Waits for the first SIGTERM or SIGINT from now on. Returns true if it is SIGINT.

@@ -22,6 +22,9 @@ pub fn raise_file_limit() {}
 /// Does nothing: on Windows, only the parent can choose the process group.
 pub fn leave_group() {}
 
+/// Does nothing, since Windows has no entrypoint whose log could take the output.
+pub fn redirect_output(_descriptor: i32, _path: &str) {}
+
 /// Waits for the next terminating signal. Returns true if it is Ctrl-C.
 ///
 /// # Errors
