@@ -116,6 +116,23 @@ impl PostgresServer {
         });
     }
 
+    /// Starts a streaming standby of this server, with `name` as its `application_name`.
+    pub fn start_standby(&self, name: &str) -> PostgresServer {
+        let folder = EMPTY_CLUSTER.copy();
+        let data = folder.join("data");
+        std::fs::remove_dir_all(&data).unwrap();
+
+        let source = format!("{}?application_name={name}", self.url());
+        let backup = as_postgres(&find_program("pg_basebackup"))
+            .args(["--write-recovery-conf", "--no-sync", "--checkpoint=fast"])
+            .args(["--dbname", &source, "--pgdata"])
+            .arg(data)
+            .output()
+            .unwrap();
+        assert!(backup.status.success(), "{backup:?}");
+        PostgresServer::start_in(folder, &[])
+    }
+
     /// The URL for Leasehold.
     pub fn url(&self) -> String {
         format!("postgres://postgres@127.0.0.1:{}/postgres", self.port)

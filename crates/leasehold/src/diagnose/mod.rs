@@ -303,6 +303,7 @@ async fn engine_checks(
 fn forbids_locks(finding: &Finding) -> bool {
     match finding.id {
         "mysql.empty" => true,
+        "postgres.publication" => finding.severity == Severity::Warning,
         // A script that is denied halfway may leave keys without an expiry.
         "redis.rights.locks" | "redis.rights.looking" | "redis.rights.keys" => {
             finding.severity != Severity::Ok && finding.title.contains("has no permission")

@@ -97,6 +97,16 @@ impl Finding {
         self
     }
 
+    /// Adds what the remedy costs the other users of the store. Call it after [`Finding::means`].
+    #[doc(hidden)]
+    pub fn costs(self, cost: &str) -> Finding {
+        let means = match &self.means {
+            Some(means) => format!("{}. ", means.trim_end_matches('.')),
+            None => String::new(),
+        };
+        self.means(format!("{means}The remedy has a cost: {cost}."))
+    }
+
     /// Adds the remedy.
     pub fn remedy(mut self, text: impl Into<String>) -> Finding {
         self.remedy = Some(text.into());

@@ -120,7 +120,7 @@ fn evaluate(cpus: usize, limit: Option<&CpuLimit>) -> Finding {
 
     finding
         .means("locks stay safe: a loss is detected locally at the lease deadline; but a throttled process renews late, loses short leases, and `leasehold run` may kill late")
-        .remedy("docker update --cpus 2 NAME    # or raise limits.cpu of the pod, or CPUQuota= of the unit")
+        .remedy("docker update --cpus NUMBER NAME    # more than now; or raise limits.cpu of the pod, or CPUQuota= of the unit")
 }
 
 #[cfg(test)]

@@ -110,6 +110,7 @@ fn check_sync() -> Finding {
         .means(
             "exclusion does not depend on it; the order of tokens does if the store loses its data",
         )
+        .costs("the clock may jump, which affects the timers of every program here, and the leases of a store on this host")
         .remedy("timedatectl set-ntp true")
 }
 

@@ -65,6 +65,8 @@ fn foreign_keys_under_prefix_are_reported_with_remedy() {
         ),
         (vec![], "note", "note")
     );
+    run_remedy(report.remedy("redis.names.endless"));
+    assert!(env.server.keys().iter().any(|key| key == "data"));
 
     // A Leasehold hold that has lost its expiry.
     env.server

@@ -25,6 +25,8 @@ const VARIABLES: &str = "'version', 'innodb_flush_log_at_trx_commit', 'sync_binl
     'innodb_autoinc_lock_mode', 'wsrep_on', 'wsrep_cluster_name', 'group_replication_group_name', \
     'group_replication_single_primary_mode'";
 
+const FLUSH_COST: &str = "the commits of every application on this server wait for the disk";
+
 /// Checks the server at `url`, and creates nothing. Fails if it is unreachable or rejects the user.
 pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding>, Error> {
     let target = Target::parse(url).map_err(|error| error.with_engine(Mysql::NAME))?;
@@ -50,6 +52,7 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
     } else {
         Finding::danger("mysql.flush", "a crash of the server may lose locks", format!("innodb_flush_log_at_trx_commit = {flush}"))
             .means("After a crash two processes can hold the same lock, until the first one renews its lease.")
+            .costs(FLUSH_COST)
             .remedy("mysql -e 'SET GLOBAL innodb_flush_log_at_trx_commit = 1'")
     });
 
@@ -61,6 +64,7 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
                 "a replica may lack the last locks after a crash",
                 observed,
             )
+            .costs(FLUSH_COST)
             .remedy("mysql -e 'SET GLOBAL sync_binlog = 1'"),
         );
     }
@@ -103,7 +107,8 @@ fn check_group_replication(group: &str, is_single_primary: bool) -> Finding {
     }
 
     several_writers(format!("Group Replication {group} in multi-primary mode"))
-        .remedy("mysql -e 'SELECT group_replication_switch_to_single_primary_mode()'")
+        .costs("all other members become read-only for every application")
+        .remedy("# once all applications follow the primary: mysql -e 'SELECT group_replication_switch_to_single_primary_mode()'")
 }
 
 fn several_writers(observed: String) -> Finding {
@@ -143,6 +148,7 @@ fn check_autoinc(mode: &str) -> Finding {
     .means(format!(
         "Holders may lose their locks, because {AUTOINC_RISK}."
     ))
+    .costs("the restart interrupts every application, and mode 2 is unsafe with binlog_format = STATEMENT")
     .remedy(AUTOINC_REMEDY)
 }
 

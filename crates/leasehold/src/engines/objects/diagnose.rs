@@ -42,6 +42,7 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
     } else {
         Finding::warning("objects.clock", "the clock of this host is wrong", observed)
             .means("Locks do not depend on it, but a store rejects requests if it is far off.")
+            .costs("the clock may jump, which affects the timers of every program here, and the leases of a store on this host")
             .remedy("timedatectl set-ntp true")
     };
 

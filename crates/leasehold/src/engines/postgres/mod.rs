@@ -15,6 +15,7 @@ mod error_codes;
 mod errors;
 mod location;
 mod pgpass;
+mod publications;
 mod sql;
 mod statements;
 #[cfg(feature = "tls")]
@@ -104,6 +105,7 @@ async fn open_store(
             cancelled_commits: Arc::clone(&cancelled_commits),
             schemas,
             created,
+            publications: OnceLock::new(),
             runtime,
         })
     };
@@ -159,6 +161,7 @@ impl RecordStore for Postgres {
             target,
             schemas,
             created,
+            publications,
             ..
         } = &*self.batcher.database;
         let all = schemas
@@ -176,9 +179,14 @@ impl RecordStore for Postgres {
         let public_warning = (current == "public" && created.load(Ordering::Relaxed))
             .then(|| public_warning.to_owned());
 
+        let publication_warning = publications
+            .get()
+            .map(|names| publications::warning(names, &target.sql));
+
         all.map(describe)
             .into_iter()
             .chain(public_warning)
+            .chain(publication_warning)
             .collect()
     }
 
@@ -299,6 +307,8 @@ struct PgOpener {
     schemas: OnceLock<String>,
     /// True if this client has created the tables.
     created: AtomicBool,
+    /// The publications that include the lock table, if this client has created it.
+    publications: OnceLock<String>,
     runtime: Runtime,
 }
 
@@ -502,6 +512,10 @@ impl PgOpener {
 
         created.map_err(|error| errors::create_error(error, sql))?;
         self.created.store(true, Ordering::Relaxed);
+        if let Some(names) = publications::find(client, &sql.schema_name).await {
+            self.publications.get_or_init(|| names);
+        }
+
         client
             .batch_execute(&sql.raise_sequence)
             .await

@@ -101,6 +101,9 @@ const EDIT_TYPES: [Type; 16] = [
 pub(super) const SETTINGS: &str = include_str!("settings.sql");
 
 #[cfg(feature = "diagnose")]
+pub(super) const STANDBYS: &str = include_str!("standbys.sql");
+
+#[cfg(feature = "diagnose")]
 pub(super) const OLD_SNAPSHOT: &str = include_str!("old_snapshot.sql");
 
 /// The statements for the tables of one schema.
@@ -178,11 +181,15 @@ impl Sql {
 
     /// The SQL that an administrator runs so that the user can use locks.
     pub(super) fn setup_sql(&self) -> String {
+        format!("{} {}", self.ddl(), self.grants)
+    }
+
+    /// Creates the schema and the tables, on one line.
+    pub(super) fn ddl(&self) -> String {
         format!(
-            "{} {} {}",
+            "{} {}",
             one_line(&self.schema_ddl),
-            one_line(&self.tables_ddl),
-            self.grants
+            one_line(&self.tables_ddl)
         )
     }
 

@@ -229,8 +229,12 @@ fn delete_command(server: &Server, group: &KeyGroup) -> String {
         return "# their names are not UTF-8: find them with redis-cli --scan, and delete them from a program".to_owned();
     }
 
-    server.cli_command(["DEL".to_owned()].into_iter().chain(keys))
-        + "    # if nobody uses them any more"
+    let command = server.cli_command(["DEL".to_owned()].into_iter().chain(keys));
+    if server.space().prefix().is_empty() {
+        // Without a prefix, these keys are probably the data of other programs.
+        return format!("# only if no program uses them any more: {command}");
+    }
+    command + "    # if nobody uses them any more"
 }
 
 fn check_expiry(server: &Server, scan: &KeyScan, scope: &str) -> Finding {

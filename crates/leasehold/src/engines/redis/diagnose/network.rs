@@ -193,6 +193,7 @@ fn check_idle_timeout(server: &Server, has_pushes: bool) -> Option<Finding> {
     Some(
         finding
             .means(means)
+            .costs("the connections that other applications leak stay open, and count towards maxclients")
             .remedy(server.config_set("timeout", "0")),
     )
 }

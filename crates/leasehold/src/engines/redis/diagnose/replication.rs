@@ -120,6 +120,7 @@ fn check_cluster(server: &Server) -> Option<Finding> {
         return Some(
             Finding::note(id, "one dead shard stops the locks of all shards", detail)
                 .means("locks stay safe, but are unavailable while any slot has no node")
+                .costs("every application then sees a part of its data while a shard is down")
                 .remedy(server.config_set("cluster-require-full-coverage", "no")),
         );
     }
@@ -232,6 +233,7 @@ fn check_min_replicas(server: &Server) -> Option<Finding> {
     Some(
         Finding::warning(id, "a primary that was cut off from its replicas goes on granting", detail)
             .means("if a replica takes over meanwhile, two servers grant the same locks: two may hold the lock while both servers are reachable")
+            .costs("the server rejects the writes of every application while no replica is in sync")
             .remedy(match count {
                 // Each restart of the only replica would stop all locks.
                 1 => format!("# add a second replica, and only then: {remedy}"),

@@ -63,7 +63,12 @@ fn check_eviction(server: &Server) -> Option<Finding> {
         ))
     };
 
-    Some(finding.remedy(server.config_set("maxmemory-policy", "noeviction")))
+    let cost = "once the memory is full, the server rejects the writes of every application, so a cache needs a server of its own";
+    Some(
+        finding
+            .costs(cost)
+            .remedy(server.config_set("maxmemory-policy", "noeviction")),
+    )
 }
 
 fn check_memory(server: &Server) -> Option<Finding> {
@@ -89,15 +94,20 @@ fn check_memory(server: &Server) -> Option<Finding> {
     Some(if used >= limit {
         Finding::danger(id, "the server's memory is used up", detail)
             .means(means)
+            .costs(MAXMEMORY_COST)
             .remedy(remedy)
     } else if is_nearly_full {
         Finding::warning(id, "the server's memory is nearly used up", detail)
             .means(means)
+            .costs(MAXMEMORY_COST)
             .remedy(remedy)
     } else {
         Finding::ok(id, "there is memory left", detail)
     })
 }
+
+const MAXMEMORY_COST: &str =
+    "the system kills the server if its host or container lacks the memory for a higher limit";
 
 /// Returns the command that sets `maxmemory` to about 1.5 times the larger of limit and usage.
 fn raise_maxmemory(server: &Server) -> Option<String> {
@@ -146,7 +156,12 @@ fn check_persistence(server: &Server) -> Option<Finding> {
         .means(impact),
     };
 
-    Some(finding.remedy(server.config_set("appendonly", "yes")))
+    let cost = "the server forks to write all its data, and rejects the writes of every application while its disk is full";
+    Some(
+        finding
+            .costs(cost)
+            .remedy(server.config_set("appendonly", "yes")),
+    )
 }
 
 fn check_fsync(server: &Server) -> Option<Finding> {
@@ -165,8 +180,15 @@ fn check_fsync(server: &Server) -> Option<Finding> {
             .means("two may hold the lock after a crash of the server's host, if it was granted since the system last wrote, until the next renewal"),
     };
 
-    Some(finding.remedy(server.config_set("appendfsync", "always")))
+    let cost = "the writes of every application wait for the disk, and the server exits if it cannot write there";
+    Some(
+        finding
+            .costs(cost)
+            .remedy(server.config_set("appendfsync", "always")),
+    )
 }
+
+const BGSAVE_COST: &str = "BGSAVE forks the server, which can double its memory. If it fails, the server may reject all writes";
 
 /// Checks the server's statistics of its disk. Another check tries a write.
 fn check_disk(server: &Server) -> Option<Finding> {
@@ -182,6 +204,7 @@ fn check_disk(server: &Server) -> Option<Finding> {
     Some(
         Finding::warning(id, "the server cannot write to its disk", detail)
             .means("a restart loses what was not written, so two may hold the lock; and the server may reject all writes with MISCONF")
+            .costs(BGSAVE_COST)
             .remedy(format!("{}\n{}", server.cli_command(["CONFIG", "GET", "dir"]), server.cli_command(["BGSAVE"]))),
     )
 }
@@ -216,10 +239,12 @@ fn report_write(server: &Server, code: Option<&str>) -> Finding {
         Some(code @ "OOM") => {
             let inspect = || server.cli_command(["INFO", "memory"]);
             rejected("the server takes no writes: it is out of memory", code)
+                .costs(MAXMEMORY_COST)
                 .remedy(raise_maxmemory(server).unwrap_or_else(inspect))
         }
         Some(code @ "MISCONF") => {
             rejected("the server takes no writes: it cannot save its data", code)
+                .costs(BGSAVE_COST)
                 .remedy(server.cli_command(["BGSAVE"]))
         }
         Some(code @ "NOREPLICAS") => rejected(

@@ -138,7 +138,8 @@ pub(super) async fn check_cluster(
     } else {
         Finding::danger(id, "slots have no node", format!("{missing} of 16384"))
             .means("locks in these slots are unavailable; with cluster-require-full-coverage, all locks are")
-            .remedy("redis-cli --cluster fix HOST:PORT")
+            .costs("--cluster fix gives these slots to another node without their keys, so locks and the data of every application in them are lost")
+            .remedy("redis-cli --cluster check HOST:PORT\n# only if their node will not return: redis-cli --cluster fix HOST:PORT")
     }];
 
     for node in nodes {

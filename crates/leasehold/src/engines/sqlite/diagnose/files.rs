@@ -157,6 +157,9 @@ fn check_file_system(config: &Config, directory: &Path) -> Finding {
     }
 }
 
+const MOVE_COST: &str =
+    "another file has other locks, so move all programs at once, while no lock is held";
+
 fn rate_file_system(kind: &FileSystem, any_fs: bool, directory: &Path) -> Finding {
     let id = "sqlite.file_system";
     let dir = directory.display();
@@ -172,6 +175,7 @@ fn rate_file_system(kind: &FileSystem, any_fs: bool, directory: &Path) -> Findin
             .remedy("# put the file on a local disk, or use redis:// to share locks between hosts"),
         FileSystem::InMemory => Finding::warning(id, "the file system is lost at boot", format!("{dir} is in memory (tmpfs)"))
             .means("locks stay safe, since a reboot stops all holders too; but holds of `leasehold acquire` are lost, and tokens then depend on the wall clock")
+            .costs(MOVE_COST)
             .remedy("export LEASEHOLD_URL=sqlite:/var/lib/NAME/locks.db    # a path on a disk"),
         FileSystem::Overlay => Finding::note(id, "the file system is private to its container", format!("{dir} is an overlay"))
         .means("locks stay safe inside this container; other containers and the host have a different file, so two may hold the lock")
@@ -204,12 +208,14 @@ fn check_ancestors(directory: &Path, parent_exists: bool, (uid, gid): (u32, u32)
         if mode & 0o002 != 0 && !is_sticky {
             return Finding::danger(id, "any user may replace the lock database", observed)
                 .means(impact)
+                .costs("the programs of other users can no longer create files in that directory")
                 .remedy(command(&["chmod", "o-w"], dir));
         }
 
         if mode & 0o020 != 0 && !is_sticky && meta.group != 0 && meta.group != gid {
             return Finding::warning(id, "a group may replace the lock database", observed)
                 .means(impact)
+                .costs("the programs of that group can no longer create files in that directory")
                 .remedy(command(&["chmod", "g-w"], dir));
         }
 
@@ -222,6 +228,7 @@ fn check_ancestors(directory: &Path, parent_exists: bool, (uid, gid): (u32, u32)
         if parent_exists && dir == directory && mode & 0o002 != 0 {
             return Finding::warning(id, "the lock database is in a world-writable directory", observed)
             .means("other users cannot replace it while it exists, but they can create it or its side files first, and such directories are cleaned up: two may hold the lock if it is deleted while in use")
+                .costs(MOVE_COST)
                 .remedy("export LEASEHOLD_URL=sqlite:$HOME/.local/state/leasehold/locks.db    # a directory of this user");
         }
     }
@@ -340,8 +347,10 @@ fn check_mode(config: &Config) -> Finding {
     let observed = |(path, meta): &(PathBuf, Ownership)| {
         format!("{} has mode {:04o}", path.display(), meta.mode & 0o7777)
     };
-    let base = quoted(&resolve_links(&config.path));
-    let remedy = format!("chmod go-rwx {base}*");
+
+    // A pattern would also match the files of other programs.
+    let names: Vec<String> = parts.iter().map(|(path, _)| quoted(path)).collect();
+    let remedy = format!("chmod go-rwx {}", names.join(" "));
 
     if let Some(part) = find_mode(0o002) {
         return Finding::danger(id, "any user may write to the lock database", observed(part))

@@ -1,9 +1,12 @@
 //! The checks of `leasehold doctor` for PostgreSQL.
 
+mod replication;
+
 use super::config::Target;
 use super::location::common_schema;
+use super::sql::Sql;
 use super::statements::column_error;
-use super::{PgOpener, Postgres, closed_error, errors, sql};
+use super::{PgOpener, Postgres, closed_error, errors, publications, sql};
 use crate::engine::EventSender;
 use crate::engines::record::claims::Claims;
 use crate::engines::record::store::RecordStore;
@@ -13,6 +16,7 @@ use crate::finding::Finding;
 use crate::finding::text::quoted;
 use crate::net::dial;
 use crate::runtime::Runtime;
+use replication::{WalClient, check_publications, check_standbys};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
@@ -28,19 +32,14 @@ pub(crate) async fn diagnose(
     runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
-    let target = Target::parse(url).map_err(|error| error.with_engine(Postgres::NAME))?;
-    let timed_out = dial::no_connection(&target.endpoints(), ErrorKind::TimedOut);
-    let settings = dial::with_stall_timeout(
-        runtime,
-        QUERY_TIMEOUT,
-        read_settings(target, runtime, read_only),
-    )
-    .await;
-    let settings = settings
-        .unwrap_or(Err(timed_out))
-        .map_err(|error| error.with_engine(Postgres::NAME))?;
+    // A connection that may write creates the tables, which can stop a logical replication.
+    let mut server = examine(url, runtime, true).await?;
+    let would_publish = server.publications.is_some() && !server.has_table();
+    if !read_only && !would_publish {
+        server = examine(url, runtime, false).await?;
+    }
 
-    let value = |name: &str| settings.get(name).map_or("", String::as_str);
+    let value = |name: &str| server.value(name);
     let mut findings = vec![Finding::ok(
         "postgres.version",
         "the server supports locks",
@@ -50,6 +49,7 @@ pub(crate) async fn diagnose(
     findings.push(if value("fsync") == "off" {
         Finding::danger("postgres.fsync", "a crash of the server may lose locks", "fsync = off")
             .means("After a power failure two processes can hold the same lock, until the first one renews its lease.")
+            .costs("the commits of every application on this server wait for the disk")
             .remedy("psql -c 'ALTER SYSTEM SET fsync = on' -c 'SELECT pg_reload_conf()'")
     } else {
         Finding::ok("postgres.fsync", "locks survive a crash of the server", "fsync = on")
@@ -61,21 +61,18 @@ pub(crate) async fn diagnose(
         let remedy = format!("psql -c {}", quoted(&sql));
         Finding::danger("postgres.commit", "a crash of the server may lose locks", "synchronous_commit = off behind a pooler")
             .means("After a crash two processes can hold the same lock, until the first one renews its lease. A pooler drops the setting of this client, and keeps old connections as they are until it restarts.")
+            .costs("all commits of this role wait for the disk, and for a synchronous standby if one is configured")
             .remedy(remedy)
     } else {
         let observed = format!("synchronous_commit = {}", value("synchronous_commit"));
         Finding::ok("postgres.commit", "a lock is written before it is granted", observed)
     });
 
-    findings.push(match (value("standbys"), value("synchronous_standby_names")) {
-        ("0" | "", "") => Finding::ok("postgres.standby", "no standby", "a failover cannot lose locks"),
-        (count, "") => {
-            Finding::warning("postgres.standby", "a failover may lose the last locks", format!("{count} asynchronous standbys"))
-                .means("After a failover two processes can hold the same lock, until the first one renews its lease.")
-                .remedy("psql -c \"ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (*)'\" -c 'SELECT pg_reload_conf()'")
-        }
-        (_, names) => Finding::ok("postgres.standby", "locks reach a standby before they are granted", names),
-    });
+    let synchronous_names = value("synchronous_standby_names");
+    findings.push(check_standbys(&server.wal_clients, synchronous_names));
+    if let Some(names) = &server.publications {
+        findings.push(check_publications(names, server.has_table(), &server.sql));
+    }
 
     findings.push(if value("notifications") == "true" {
         Finding::ok(
@@ -134,6 +131,37 @@ fn check_schemas(all: &str, current: &str) -> Finding {
         .remedy(format!("add ?lock_schema={} to the URL of every client", common_schema(all)))
 }
 
+/// What one connection has found out.
+struct Server {
+    settings: BTreeMap<String, String>,
+    wal_clients: Vec<WalClient>,
+    /// The publications that include the lock table, or would include it.
+    publications: Option<String>,
+    sql: Sql,
+}
+
+impl Server {
+    fn value(&self, name: &str) -> &str {
+        self.settings.get(name).map_or("", String::as_str)
+    }
+
+    fn has_table(&self) -> bool {
+        let mut schemas = self.value("schemas").split(", ");
+        schemas.any(|schema| schema == self.sql.schema_name)
+    }
+}
+
+async fn examine(url: &str, runtime: &Runtime, read_only: bool) -> Result<Server, Error> {
+    let target = Target::parse(url).map_err(|error| error.with_engine(Postgres::NAME))?;
+    let timed_out = dial::no_connection(&target.endpoints(), ErrorKind::TimedOut);
+    let reading = read_settings(target, runtime, read_only);
+
+    dial::with_stall_timeout(runtime, QUERY_TIMEOUT, reading)
+        .await
+        .unwrap_or(Err(timed_out))
+        .map_err(|error| error.with_engine(Postgres::NAME))
+}
+
 /// Connects as a client would, and reads the settings that affect locks. It adds what the
 /// connection has found out: the timeline, the schemas with lock tables, and whether notifications
 /// work, which they do without a pooler.
@@ -141,7 +169,7 @@ async fn read_settings(
     target: Target,
     runtime: &Runtime,
     read_only: bool,
-) -> Result<BTreeMap<String, String>, Error> {
+) -> Result<Server, Error> {
     let claims = Claims::new(EventSender::new(|_| {}).with_read_only(read_only), runtime);
     let is_direct = Arc::default();
     let schemas = OnceLock::new();
@@ -157,6 +185,7 @@ async fn read_settings(
         cancelled_commits: Arc::default(),
         schemas,
         created,
+        publications: OnceLock::new(),
         runtime,
     };
     let opener = Arc::new(opener);
@@ -172,6 +201,21 @@ async fn read_settings(
         .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
         .collect::<Result<BTreeMap<_, _>, _>>()
         .map_err(column_error)?;
+
+    let rows = drive(session.client.query_typed(sql::STANDBYS, &[]), &mut io).await;
+    let rows = rows
+        .ok_or_else(closed_error)?
+        .map_err(|error| errors::statement_error(error, &opener.target.sql))?;
+    let mut wal_clients = Vec::new();
+    for row in rows {
+        wal_clients.push(WalClient {
+            name: row.try_get(0).map_err(column_error)?,
+            role: row.try_get(1).map_err(column_error)?,
+        });
+    }
+
+    let finding = publications::find(&session.client, &opener.target.sql.schema_name);
+    let publications = drive(finding, &mut io).await.ok_or_else(closed_error)?;
 
     // A server may restrict its statistics, so an error is ignored.
     let schema = [(&opener.target.sql.schema_name as _, Type::TEXT)];
@@ -202,5 +246,10 @@ async fn read_settings(
         opener.is_direct.load(Ordering::Acquire).to_string(),
     );
 
-    Ok(settings)
+    Ok(Server {
+        settings,
+        wal_clients,
+        publications,
+        sql: opener.target.sql.clone(),
+    })
 }

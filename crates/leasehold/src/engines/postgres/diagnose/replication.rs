@@ -1,0 +1,120 @@
+//! The checks of a server's standbys and publications.
+
+use crate::engines::postgres::sql::Sql;
+use crate::finding::Finding;
+use crate::finding::text::quoted;
+
+/// A row of `standbys.sql`.
+pub(super) struct WalClient {
+    pub(super) name: String,
+    pub(super) role: String,
+}
+
+/// `synchronous_names` is the server's `synchronous_standby_names`.
+pub(super) fn check_standbys(clients: &[WalClient], synchronous_names: &str) -> Finding {
+    let id = "postgres.standby";
+    let with_role = |role: &str| -> Vec<&str> {
+        let clients = clients.iter().filter(|client| client.role == role);
+        clients.map(|client| client.name.as_str()).collect()
+    };
+    let standbys = with_role("standby");
+    let unknown = with_role("unknown");
+    let others = with_role("other");
+
+    if synchronous_names.contains('*') && !others.is_empty() {
+        let observed = format!(
+            "synchronous_standby_names = {synchronous_names}, which includes {}",
+            others.join(", ")
+        );
+        return Finding::warning(id, "a client that is no standby can confirm commits", observed)
+            .means("A failover may then lose the last locks. Without a standby, all commits stop while that client is away.")
+            .remedy("# name only the standbys in synchronous_standby_names, or reset it if there is none");
+    }
+    if !synchronous_names.is_empty() {
+        let title = "locks reach a standby before they are granted";
+        return Finding::ok(id, title, synchronous_names);
+    }
+    if standbys.is_empty() && unknown.is_empty() {
+        return Finding::ok(id, "no standby", "a failover cannot lose locks");
+    }
+
+    let observed = if unknown.is_empty() {
+        format!("{} asynchronous standbys", standbys.len())
+    } else {
+        format!(
+            "{} asynchronous standbys or archivers, which only a role with pg_read_all_stats can tell apart",
+            standbys.len() + unknown.len()
+        )
+    };
+    Finding::warning(id, "a failover may lose the last locks", observed)
+        .means("After a failover two processes can hold the same lock, until the first one renews its lease.")
+        .costs("every commit of every application on this server waits for one of the named standbys, and none completes while all of them are down")
+        .remedy(synchronous_remedy(&standbys, &others))
+}
+
+/// Returns a command only if its standbys are certain, and one of them may fail.
+fn synchronous_remedy(standbys: &[&str], others: &[&str]) -> String {
+    let command = |names: &str| {
+        let value = format!("ANY 1 ({names})").replace('\'', "''");
+        let sql = format!("ALTER SYSTEM SET synchronous_standby_names = '{value}'");
+        format!("psql -c {} -c 'SELECT pg_reload_conf()'", quoted(&sql))
+    };
+
+    // Even in quotes, `*` matches every client.
+    let is_distinct = |name: &&str| !["", "*"].contains(name) && !others.contains(name);
+    if standbys.is_empty() || !standbys.iter().all(is_distinct) {
+        return "# give each standby an application_name of its own, and list two or more in synchronous_standby_names: ANY 1 (NAME, NAME)".to_owned();
+    }
+
+    let mut names: Vec<String> = standbys
+        .iter()
+        .map(|name| format!("\"{}\"", name.replace('"', "\"\"")))
+        .collect();
+    names.dedup();
+    if standbys.len() == 1 {
+        let command = command(&format!("{}, SECOND", names[0]));
+        return format!("# add a second standby, and only then: {command}");
+    }
+    command(&names.join(", "))
+}
+
+/// `names` are the publications that include the lock table, or would include it.
+pub(super) fn check_publications(names: &str, has_table: bool, sql: &Sql) -> Finding {
+    let id = "postgres.publication";
+    let observed = format!(
+        "the publication {names} includes every table of the schema {}",
+        sql.schema_name
+    );
+    let risk = "A subscriber that lacks the lock table stops replicating all tables, and this server keeps its WAL until the disk is full. A change-data-capture client needs no such table.";
+
+    let finding = if has_table {
+        Finding::note(id, "the lock table is published", observed).means(risk)
+    } else {
+        Finding::warning(
+            id,
+            "the first lock would create a published table",
+            observed,
+        )
+        .means(format!("{risk} This check has created nothing."))
+    };
+    finding.remedy(format!(
+        "# on each subscriber, not on this server:\npsql -c {}",
+        quoted(&sql.ddl())
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_two_distinct_standbys_get_a_command() {
+        let is_comment = |standbys, others| synchronous_remedy(standbys, others).starts_with('#');
+
+        assert!(is_comment(&[], &[]));
+        assert!(is_comment(&["a"], &[]));
+        assert!(is_comment(&["a", "*"], &[]));
+        assert!(is_comment(&["a", "b"], &["b"]));
+        assert!(!is_comment(&["a", "a"], &["b"]));
+    }
+}
