@@ -1,5 +1,6 @@
-//! A password that is rotated while one client holds a lock and another waits for it.
+//! A password or a user that is rotated while one client holds a lock and another waits for it.
 
+use crate::support::databases::Database;
 use crate::support::scenarios::until;
 use leasehold::{Client, Credentials, ErrorKind, Released};
 use leasehold_testkit::proxy::Proxy;
@@ -137,6 +138,89 @@ async fn mysql_locks_survive_rotation() {
         },
     )
     .await;
+}
+
+/// Connects as `blue`, and lets the next connection log in as `green`.
+async fn rotate_user(database: &Database) -> (Proxy, Client) {
+    let (proxy, url) = database.proxy();
+    let user = Arc::new(Mutex::new("blue"));
+    let current = Arc::clone(&user);
+    let provider = move || Ok(Credentials::password("").user(*current.lock().unwrap()));
+    let builder = Client::builder().credentials(provider);
+    let client = builder.connect(&url).await.unwrap();
+
+    // Connections within 250 ms share one call of the provider.
+    *user.lock().unwrap() = "green";
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    (proxy, client)
+}
+
+/// Runs the SQL that the error of `green` asks for.
+async fn assert_printed_grant_helps(database: &Database) {
+    let (proxy, client) = rotate_user(database).await;
+    proxy.reset_connections();
+
+    let mut grant = None;
+    until("the new user is denied", async || {
+        let error = client.inspect("a").await.err();
+        let message = error.map(|error| error.to_string()).unwrap_or_default();
+        grant = message.split_once("runs:\n").map(|(_, sql)| sql.to_owned());
+        grant.is_some()
+    })
+    .await;
+    let grant = grant.unwrap();
+    assert!(
+        grant.contains("green") && !grant.contains("blue"),
+        "{grant}"
+    );
+
+    database.query(&grant);
+    assert_locks_work(&client).await;
+}
+
+async fn assert_locks_work(client: &Client) {
+    let lock = client.mutex("a").unwrap();
+    until("the new user gets a lock", async || {
+        matches!(lock.try_acquire().await, Ok(Some(_)))
+    })
+    .await;
+}
+
+fn postgres_with_two_users() -> Database {
+    let database = Database::postgres();
+    database
+        .query("CREATE USER blue; CREATE USER green; GRANT CREATE ON DATABASE postgres TO blue");
+    database
+}
+
+#[tokio::test]
+async fn postgres_grant_names_the_rotated_user() {
+    assert_printed_grant_helps(&postgres_with_two_users()).await;
+}
+
+#[tokio::test]
+async fn mysql_grant_names_the_rotated_user() {
+    let database = Database::mysql();
+    database.query("CREATE USER blue, green; GRANT ALL ON app.* TO blue");
+    database.query("CREATE TABLE app.orders (id int); GRANT SELECT ON app.orders TO green");
+
+    assert_printed_grant_helps(&database).await;
+}
+
+#[tokio::test]
+async fn postgres_users_share_the_tables_as_the_manual_says() {
+    let database = postgres_with_two_users();
+    let (proxy, client) = rotate_user(&database).await;
+    let manual = include_str!("../../../../docs/stores/connecting.md");
+    let (_, section) = manual.split_once("### Alternating users").unwrap();
+    let (_, block) = section.split_once("```sql").unwrap();
+    let (sql, _) = block.split_once("```").unwrap();
+
+    database.query(&format!("CREATE ROLE shop; {sql}"));
+    database.query("REVOKE ALL ON DATABASE postgres FROM blue; DROP USER blue");
+    proxy.reset_connections();
+
+    assert_locks_work(&client).await;
 }
 
 /// etcd needs no new connection: it invalidates the user's tokens.

@@ -7,8 +7,8 @@ use crate::error::Error;
 
 pub(super) async fn describe(store: &Postgres) -> Result<String, Error> {
     let link = store.batcher.link();
-    let sql = &store.batcher.database.target.sql;
     let session = link.session().await?;
+    let sql = &session.sql;
 
     let row = session
         .client

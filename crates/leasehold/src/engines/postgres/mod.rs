@@ -40,6 +40,7 @@ use futures_util::future::{poll_fn, try_join_all};
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::ResourceName;
 use leasehold_core::table::Edit;
+use sql::Sql;
 use statements::{notify_channel, parse_row};
 use std::cmp::Reverse;
 use std::net::SocketAddr;
@@ -286,6 +287,8 @@ impl RecordStore for Postgres {
 
 struct Session {
     client: Client,
+    /// The statements, with the grants for this connection's user. A rotation may change the user.
+    sql: Sql,
     /// The prepared `Sql::statements`. Empty behind a pooler, which loses them, and if read-only.
     statements: Vec<tokio_postgres::Statement>,
 }
@@ -316,11 +319,11 @@ impl Opener for PgOpener {
     type Session = Session;
 
     async fn open(self: &Arc<Self>) -> Result<(Session, IoTask), Error> {
-        let (client, mut io) = self
+        let (session, mut io) = self
             .target
             .credentials
             .on_login(self.find_primary().await)?;
-        let prepared = drive(self.prepare(client), &mut io)
+        let prepared = drive(self.prepare(session), &mut io)
             .await
             .ok_or_else(closed_error)?;
         Ok((prepared?, io))
@@ -342,21 +345,25 @@ impl PgOpener {
     /// Connects to all hosts at once, so that a frozen host causes little delay. After a failover,
     /// the old primary may also accept writes. Among writable hosts, the one with the newest
     /// timeline wins, then the one that the URL names first.
-    async fn find_primary(self: &Arc<Self>) -> Result<(Client, IoTask), Error> {
+    async fn find_primary(self: &Arc<Self>) -> Result<(Session, IoTask), Error> {
         if let [host] = &self.target.hosts[..] {
             return self.connect(host).await;
         }
 
         let attempt = async |(index, host)| {
-            let (client, mut io) = self.connect(host).await?;
-            let row = drive(client.query_typed_one(sql::READ_TIMELINE, &[]), &mut io).await;
+            let (session, mut io) = self.connect(host).await?;
+            let row = drive(
+                session.client.query_typed_one(sql::READ_TIMELINE, &[]),
+                &mut io,
+            )
+            .await;
             // Some hosted servers do not disclose their timeline.
             let timeline: String = row
                 .and_then(|row| row.ok()?.try_get(0).ok())
                 .unwrap_or_default();
 
             // The first element ranks the host: the larger one wins.
-            Ok(((timeline, Reverse(index)), (client, io)))
+            Ok(((timeline, Reverse(index)), (session, io)))
         };
 
         let mut attempts: FuturesUnordered<_> =
@@ -387,7 +394,7 @@ impl PgOpener {
     }
 
     /// Connects to one host, which must accept writes.
-    async fn connect(self: &Arc<Self>, host: &Host) -> Result<(Client, IoTask), Error> {
+    async fn connect(self: &Arc<Self>, host: &Host) -> Result<(Session, IoTask), Error> {
         let addresses = host.addresses().await?;
         let host = &self.target.with_current_login(host).await;
         let connected = match self.connect_to_any(&host.config, &addresses).await {
@@ -398,16 +405,21 @@ impl PgOpener {
             connected => connected,
         };
 
-        let to_error = |error| errors::connect_error(error, &self.target.sql, host);
+        let sql_for = |user: &str| Sql::new(&self.target.sql.schema_name, user);
+        let login = host.config.get_user().unwrap_or_default();
+        let to_error = |error| errors::connect_error(error, &sql_for(login), host);
         let (client, mut io) = connected.map_err(to_error)?;
         let row = drive(client.query_typed_one(sql::READ_ONLY, &[]), &mut io).await;
-        let read_only = row
-            .ok_or_else(closed_error)?
-            .and_then(|row| row.try_get::<_, String>(0));
+        let row = row.ok_or_else(closed_error)?.map_err(to_error)?;
+        let session = Session {
+            client,
+            sql: sql_for(row.try_get(1).map_err(to_error)?),
+            statements: Vec::new(),
+        };
 
-        match &*read_only.map_err(to_error)? {
-            "off" => Ok((client, io)),
-            "on" if self.claims.events.is_read_only() => Ok((client, io)),
+        match row.try_get(0).map_err(to_error)? {
+            "off" => Ok((session, io)),
+            "on" if self.claims.events.is_read_only() => Ok((session, io)),
             state => Err(errors::read_only_error(&host.endpoint, state)),
         }
     }
@@ -493,8 +505,7 @@ impl PgOpener {
     }
 
     /// Advances the token sequence to the server's clock. Creates missing tables, if permitted.
-    async fn prepare_tables(&self, client: &Client) -> Result<(), Error> {
-        let sql = &self.target.sql;
+    async fn prepare_tables(&self, client: &Client, sql: &Sql) -> Result<(), Error> {
         let to_error = |error| errors::statement_error(error, sql);
         match client.batch_execute(&sql.raise_sequence).await {
             Err(error) if errors::is_missing_table(&error) => {}
@@ -522,13 +533,13 @@ impl PgOpener {
             .map_err(to_error)
     }
 
-    async fn prepare(&self, client: Client) -> Result<Session, Error> {
-        let sql = &self.target.sql;
+    async fn prepare(&self, mut session: Session) -> Result<Session, Error> {
+        let Session { client, sql, .. } = &session;
         let read_only = self.claims.events.is_read_only();
         let to_error = |error| errors::statement_error(error, sql);
 
         if !read_only {
-            self.prepare_tables(&client).await?;
+            self.prepare_tables(client, sql).await?;
         }
 
         let result = client
@@ -548,10 +559,7 @@ impl PgOpener {
         // Prepare nothing for a read-only client, whose table may not exist, or behind a pooler,
         // which loses prepared statements and notifications.
         if read_only || !self.is_direct.load(Ordering::Acquire) {
-            return Ok(Session {
-                client,
-                statements: Vec::new(),
-            });
+            return Ok(session);
         }
 
         if self.listens {
@@ -567,7 +575,7 @@ impl PgOpener {
                 .map(|(text, types)| client.prepare_typed(text, types)),
         )
         .await;
-        let statements = prepared.map_err(to_error)?;
-        Ok(Session { client, statements })
+        session.statements = prepared.map_err(to_error)?;
+        Ok(session)
     }
 }

@@ -231,7 +231,7 @@ impl PgOpener {
         if self.claims.events.is_read_only() {
             return match rows {
                 Err(error) if errors::is_missing_table(&error) => Ok(Vec::new()),
-                rows => rows.map_err(|error| errors::read_error(error, &self.target.sql)),
+                rows => rows.map_err(|error| errors::read_error(error, &session.sql)),
             };
         }
 
@@ -242,7 +242,7 @@ impl PgOpener {
             {
                 link.reconnect();
             }
-            errors::statement_error(error, &self.target.sql)
+            errors::statement_error(error, &session.sql)
         })
     }
 }

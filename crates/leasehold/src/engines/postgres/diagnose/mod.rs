@@ -195,7 +195,7 @@ async fn read_settings(
     let rows = drive(session.client.query_typed(sql::SETTINGS, &[]), &mut io).await;
     let rows = rows
         .ok_or_else(closed_error)?
-        .map_err(|error| errors::statement_error(error, &opener.target.sql))?;
+        .map_err(|error| errors::statement_error(error, &session.sql))?;
     let mut settings = rows
         .iter()
         .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
@@ -205,7 +205,7 @@ async fn read_settings(
     let rows = drive(session.client.query_typed(sql::STANDBYS, &[]), &mut io).await;
     let rows = rows
         .ok_or_else(closed_error)?
-        .map_err(|error| errors::statement_error(error, &opener.target.sql))?;
+        .map_err(|error| errors::statement_error(error, &session.sql))?;
     let mut wal_clients = Vec::new();
     for row in rows {
         wal_clients.push(WalClient {
@@ -214,11 +214,11 @@ async fn read_settings(
         });
     }
 
-    let finding = publications::find(&session.client, &opener.target.sql.schema_name);
+    let finding = publications::find(&session.client, &session.sql.schema_name);
     let publications = drive(finding, &mut io).await.ok_or_else(closed_error)?;
 
     // A server may restrict its statistics, so an error is ignored.
-    let schema = [(&opener.target.sql.schema_name as _, Type::TEXT)];
+    let schema = [(&session.sql.schema_name as _, Type::TEXT)];
     let snapshots = drive(
         session.client.query_typed(sql::OLD_SNAPSHOT, &schema),
         &mut io,
@@ -236,7 +236,7 @@ async fn read_settings(
     };
 
     settings.insert("timeline".to_owned(), timeline);
-    settings.insert("schema".to_owned(), opener.target.sql.schema_name.clone());
+    settings.insert("schema".to_owned(), session.sql.schema_name.clone());
     settings.insert(
         "schemas".to_owned(),
         opener.schemas.get().cloned().unwrap_or_default(),
@@ -250,6 +250,6 @@ async fn read_settings(
         settings,
         wal_clients,
         publications,
-        sql: opener.target.sql.clone(),
+        sql: session.sql.clone(),
     })
 }
