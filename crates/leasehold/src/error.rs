@@ -171,6 +171,15 @@ impl Error {
         self
     }
 
+    pub(crate) fn has_fix_sql(&self) -> bool {
+        self.inner.fix_sql.is_some()
+    }
+
+    pub(crate) fn with_kind(mut self, kind: ErrorKind) -> Error {
+        Arc::make_mut(&mut self.inner).kind = kind;
+        self
+    }
+
     /// Returns the kind of the error.
     pub fn kind(&self) -> ErrorKind {
         self.inner.kind

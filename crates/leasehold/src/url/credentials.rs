@@ -228,6 +228,8 @@ impl CredentialSource {
                 };
 
                 Err(match &state.failure {
+                    // The user lacks a privilege. No text may follow the SQL that grants it.
+                    _ if error.has_fix_sql() => error.with_kind(kind),
                     Some(failure) => Error::new(kind, format!("{error}, and {failure:?}")),
                     None => Error::new(kind, format!("{error}: supply new credentials")),
                 })
