@@ -62,22 +62,21 @@ async fn assert_next_call_reconnects(database: &Database) {
         client.inspect("c").await.unwrap();
     };
 
-    tokio::join!(non_blocking, with_timeout, read);
+    tokio::join!(
+        non_blocking,
+        with_timeout,
+        read,
+        assert_no_old_error(database)
+    );
 }
 
-#[tokio::test]
-async fn idle_client_reconnects_only_at_its_next_call() {
-    let databases = [Database::postgres(), Database::mysql()];
-
-    join_all(databases.iter().map(assert_next_call_reconnects)).await;
-}
-
-async fn assert_result_is_current(database: &Database) {
-    let (proxy, client) = used_client(database, "a").await;
+/// The client becomes idle during an outage, which ends before its next call.
+async fn assert_no_old_error(database: &Database) {
+    let (proxy, client) = used_client(database, "d").await;
     proxy.reject_connections(true);
     proxy.reset_connections();
     until("the outage is reported", async || {
-        client.inspect("a").await.is_err()
+        client.inspect("d").await.is_err()
     })
     .await;
     sleep(IDLE_TIME + QUIET_TIME).await;
@@ -86,14 +85,14 @@ async fn assert_result_is_current(database: &Database) {
     sleep(QUIET_TIME).await;
 
     assert_eq!(proxy.connection_count(), 0, "{}", database.url());
-    assert!(mutex(&client, "a").try_acquire().await.unwrap().is_some());
+    assert!(mutex(&client, "d").try_acquire().await.unwrap().is_some());
 }
 
 #[tokio::test]
-async fn call_after_an_idle_outage_gets_no_old_error() {
+async fn idle_client_reconnects_only_at_its_next_call() {
     let databases = [Database::postgres(), Database::mysql()];
 
-    join_all(databases.iter().map(assert_result_is_current)).await;
+    join_all(databases.iter().map(assert_next_call_reconnects)).await;
 }
 
 async fn assert_reconnects(proxy: &Proxy) {
