@@ -5,7 +5,7 @@ use std::io;
 
 /// A group, and the beginnings of the names of its tests. The comments say what covers them by
 /// default. A test of what is special about a store does not belong here.
-const COMBINATIONS: [(&str, &[&str]); 9] = [
+const COMBINATIONS: [(&str, &[&str]); 10] = [
     // These send thousands of requests that each take milliseconds. All four stores share the
     // record engine with PostgreSQL and MySQL, and their own groups check exclusion under faults.
     (
@@ -47,6 +47,15 @@ const COMBINATIONS: [(&str, &[&str]); 9] = [
             "stores::commands_work_on_kubernetes",
             "stores::commands_work_on_objects",
             "stores::commands_work_on_zookeeper",
+        ],
+    ),
+    (
+        "tls_renewal",
+        &[
+            "tls_renewal::kubernetes",
+            "tls_renewal::objects",
+            "tls_renewal::postgres",
+            "tls_renewal::zookeeper",
         ],
     ),
 ];

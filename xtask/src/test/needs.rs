@@ -83,6 +83,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         }
         "ageing" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Faketime]],
         "tls" => &[&DEBIAN_STORES, &[Openssl]],
+        "tls_renewal" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Nginx, Openssl]],
         "conformance" | "kinds" | "network" | "read_only" | "stores" | "verify" => {
             &[&DEBIAN_STORES, &CLOUD_STORES]
         }

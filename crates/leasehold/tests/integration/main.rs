@@ -94,6 +94,8 @@ mod support;
 #[cfg(feature = "_servers")]
 mod tls;
 #[cfg(feature = "_servers")]
+mod tls_renewal;
+#[cfg(feature = "_servers")]
 mod transactions;
 #[cfg(feature = "_servers")]
 mod urls;

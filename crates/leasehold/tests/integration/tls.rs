@@ -26,7 +26,7 @@ impl Certificates {
         )
     }
 
-    fn from_script(script: &str) -> Certificates {
+    pub fn from_script(script: &str) -> Certificates {
         Tool::Openssl.require();
         let folder = TempFolder::new();
         let output = Command::new("sh")
@@ -83,7 +83,7 @@ async fn check_verification(url: &str) {
 }
 
 /// Returns a server and its TLS port. By default, the server requires a client certificate.
-fn start_redis_with(certificates: &Certificates, extra_args: &[&str]) -> (RedisServer, u16) {
+pub fn start_redis_with(certificates: &Certificates, extra_args: &[&str]) -> (RedisServer, u16) {
     let port = free_port();
     let [key, certificate, ca] =
         ["server.key", "server.crt", "ca.crt"].map(|file| certificates.path(file));

@@ -6,12 +6,16 @@
 
 use crate::net::dial;
 use hyper_util::rt::TokioIo;
+#[cfg(feature = "tls")]
+use rustls::pki_types::ServerName;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
+#[cfg(feature = "tls")]
+use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 use tonic::codegen::{BoxFuture, Service};
 use tonic::transport::Uri;
@@ -31,14 +35,35 @@ impl Health {
     }
 }
 
-/// Opens tonic's sockets, so that they have the same options as those of the other stores.
+/// A connection with or without TLS.
+pub(super) trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Socket for S {}
+
+/// Opens tonic's sockets, so that they have the same options and TLS as those of the other stores.
+#[derive(Clone)]
 pub(super) struct Dialer {
     pub(super) address: SocketAddr,
+    /// With the name that the server's certificate must have.
+    #[cfg(feature = "tls")]
+    pub(super) tls: Option<(TlsConnector, ServerName<'static>)>,
     pub(super) health: Arc<Health>,
 }
 
+impl Dialer {
+    async fn connect(&self) -> io::Result<Box<dyn Socket>> {
+        let socket = dial::connect(self.address).await?;
+
+        #[cfg(feature = "tls")]
+        if let Some((connector, name)) = &self.tls {
+            return Ok(Box::new(connector.connect(name.clone(), socket).await?));
+        }
+        Ok(Box::new(socket))
+    }
+}
+
 impl Service<Uri> for Dialer {
-    type Response = TokioIo<TcpStream>;
+    type Response = TokioIo<Box<dyn Socket>>;
     type Error = io::Error;
     type Future = BoxFuture<Self::Response, io::Error>;
 
@@ -47,15 +72,14 @@ impl Service<Uri> for Dialer {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let address = self.address;
-        let health = Arc::clone(&self.health);
+        let dialer = self.clone();
 
         Box::pin(async move {
             // A forwarded port accepts connections without its server, and then closes them.
-            let was_silent = health.is_silent.swap(true, Ordering::Relaxed);
-            let socket = dial::connect(address).await;
+            let was_silent = dialer.health.is_silent.swap(true, Ordering::Relaxed);
+            let socket = dialer.connect().await;
             if was_silent || socket.is_err() {
-                health.closed.cancel();
+                dialer.health.closed.cancel();
             }
             socket.map(TokioIo::new)
         })

@@ -17,19 +17,21 @@ use crate::runtime::Runtime;
 use crate::runtime::hooks::SimulatedPool;
 use crate::url::CredentialSource;
 use crate::url::settings::StoreUrl;
+#[cfg(feature = "tls")]
+use rustls::pki_types::ServerName;
 use std::net::SocketAddr;
 use std::sync::Arc;
+#[cfg(feature = "tls")]
+use tokio_rustls::TlsConnector;
 use tonic::Status;
 use tonic::transport::Endpoint;
-
-/// Adds TLS to an endpoint, for a server with this name.
-type AddTls = Box<dyn Fn(Endpoint, &str) -> Result<Endpoint, Error> + Send + Sync>;
 
 /// Connects to the first server that responds.
 pub(super) struct EtcdOpener {
     servers: Servers,
     scheme: &'static str,
-    add_tls: AddTls,
+    #[cfg(feature = "tls")]
+    tls: Option<TlsConnector>,
     inbox: String,
     claims: Claims,
     runtime: Runtime,
@@ -55,16 +57,18 @@ impl EtcdOpener {
         url.reject_unknown("prefix, tls, ca, cert and key")?;
 
         let encrypted = url.wants_tls(false)?;
-        let (scheme, add_tls): (_, AddTls) = if encrypted {
-            ("https", tls_setup(url)?)
-        } else {
-            ("http", Box::new(|endpoint, _| Ok(endpoint)))
-        };
+        #[cfg(not(feature = "tls"))]
+        if encrypted {
+            return Err(Error::unsupported(
+                "TLS needs the feature tls, which this build lacks",
+            ));
+        }
 
         let opener = EtcdOpener {
             servers,
-            scheme,
-            add_tls,
+            scheme: if encrypted { "https" } else { "http" },
+            #[cfg(feature = "tls")]
+            tls: encrypted.then(|| tls_connector(url)).transpose()?,
             inbox,
             claims,
             runtime: runtime.clone(),
@@ -74,6 +78,8 @@ impl EtcdOpener {
         // attempt.
         for host in &opener.servers.hosts {
             opener.endpoint(host, host)?;
+            #[cfg(feature = "tls")]
+            opener.tls_for(host)?;
         }
 
         Ok(opener)
@@ -81,11 +87,23 @@ impl EtcdOpener {
 
     /// Returns the endpoint of the server `host` at one of its addresses.
     fn endpoint(&self, host: &str, address: &str) -> Result<Endpoint, Error> {
-        let uri = |authority: &str| format!("{}://{authority}", self.scheme);
-        let endpoint = Endpoint::from_shared(uri(address))
-            .map_err(|_| invalid_url())?
-            .origin(uri(host).parse().map_err(|_| invalid_url())?);
-        (self.add_tls)(endpoint, host_and_port(host).0)
+        let origin = format!("{}://{host}", self.scheme);
+        // The dialer encrypts. With `https` here, tonic would do so again.
+        let endpoint =
+            Endpoint::from_shared(format!("http://{address}")).map_err(|_| invalid_url())?;
+        Ok(endpoint.origin(origin.parse().map_err(|_| invalid_url())?))
+    }
+
+    #[cfg(feature = "tls")]
+    fn tls_for(&self, host: &str) -> Result<Option<(TlsConnector, ServerName<'static>)>, Error> {
+        let Some(connector) = &self.tls else {
+            return Ok(None);
+        };
+
+        let name = ServerName::try_from(host_and_port(host).0.to_owned()).map_err(|error| {
+            Error::config("the server's name cannot be used for TLS").caused_by(error)
+        })?;
+        Ok(Some((connector.clone(), name)))
     }
 
     /// Connects to the first of a server's addresses that responds.
@@ -122,6 +140,8 @@ impl EtcdOpener {
         let health = Arc::new(Health::default());
         let dialer = Dialer {
             address,
+            #[cfg(feature = "tls")]
+            tls: self.tls_for(host)?,
             health: Arc::clone(&health),
         };
         let channel = server
@@ -246,29 +266,9 @@ fn invalid_url() -> Error {
 }
 
 #[cfg(feature = "tls")]
-fn tls_setup(url: &StoreUrl) -> Result<AddTls, Error> {
-    use crate::net::tls::{build_verifier, read_file};
-    use tonic::transport::{ClientTlsConfig, Identity};
-    let verifier = build_verifier(url.ca_file().into(), url.verify, None)?;
-    let mut config = ClientTlsConfig::new();
-    if let Some((certificate, key)) = url.get("cert").zip(url.get("key")) {
-        let certificate = read_file("certificates", certificate)?;
-        let key = read_file("private key", key)?;
-        config = config.identity(Identity::from_pem(certificate, key));
-    }
-
-    Ok(Box::new(move |endpoint, name| {
-        let config = config.clone().domain_name(name);
-        let encrypted = endpoint.tls_config_with_verifier(config, Arc::clone(&verifier));
-        encrypted.map_err(|error| {
-            Error::config("the client's certificate cannot be used").caused_by(error)
-        })
-    }))
-}
-
-#[cfg(not(feature = "tls"))]
-fn tls_setup(_: &StoreUrl) -> Result<AddTls, Error> {
-    Err(Error::unsupported(
-        "TLS needs the feature tls, which this build lacks",
-    ))
+fn tls_connector(url: &StoreUrl) -> Result<TlsConnector, Error> {
+    let roots = url.ca_file().into();
+    let mut config = crate::net::tls::client_config(roots, url.verify, url.client_cert())?;
+    Arc::make_mut(&mut config).alpn_protocols = vec![b"h2".to_vec()];
+    Ok(config.into())
 }

@@ -146,13 +146,10 @@ impl Api {
         let mut current = self.certificate.locked();
         if current.as_ref() != Some(&certificate) {
             let origin = "the output of the kubeconfig's plugin";
-            let identity = [&certificate, key].map(|secret| Pem {
-                text: secret.0.as_bytes(),
-                origin,
-            });
+            let identity = [&certificate, key].map(|secret| Pem::from_text(&*secret.0, origin));
             self.http.set_tls_config(tls::client_config_from_pem(
                 self.cluster.verifier.clone(),
-                Some(identity.into()),
+                Some(identity),
             )?);
             *current = Some(certificate);
         }

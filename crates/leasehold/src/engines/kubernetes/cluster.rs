@@ -11,8 +11,8 @@ use crate::url::settings::{StoreUrl, format_address};
 use reqwest::Url;
 use reqwest::header::{HOST, HeaderMap, HeaderValue};
 use rustls::pki_types::ServerName;
-use std::env;
 use std::path::{Path, PathBuf};
+use std::{env, io};
 
 /// The directory that Kubernetes mounts into each pod.
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -243,25 +243,22 @@ impl Cluster {
 }
 
 fn from_pod(address: &Address, authority: &str, account_dir: &Path) -> Result<Cluster, Error> {
-    let read = |name: &str| {
-        file::read(account_dir.join(name)).map_err(|error| {
-            let message = "this pod has no service account: set automountServiceAccountToken";
-            Error::config(message).caused_by(error)
-        })
+    let no_account = |error: io::Error| {
+        let message = "this pod has no service account: set automountServiceAccountToken";
+        Error::config(message).caused_by(error)
     };
 
     let namespace = match &*address.namespace {
-        "" => String::from_utf8_lossy(&read("namespace")?)
+        "" => file::read_text(account_dir.join("namespace"))
+            .map_err(no_account)?
             .trim()
             .to_owned(),
         namespace => namespace.to_owned(),
     };
 
-    let roots = Pem {
-        text: &read("ca.crt")?,
-        origin: "the pod's ca.crt",
-    };
-    let verifier = tls::build_verifier(Roots::Text(roots), address.verify, None)?;
+    let roots =
+        Pem::from_file(&account_dir.join("ca.crt"), "the pod's ca.crt").map_err(no_account)?;
+    let verifier = tls::build_verifier(Roots::Loaded(&roots), address.verify, None)?;
 
     let credentials = UserCredentials::from_file(account_dir.join("token"))?;
     Ok(Cluster {
@@ -314,10 +311,7 @@ fn from_context(address: &Address, context: &ContextEntries<'_>) -> Result<Clust
     let ca = entry.data_or_file("certificate-authority")?;
     let roots = match &ca {
         _ if server.starts_with("http://") => Roots::SystemIfAny,
-        Some(text) => Roots::Text(Pem {
-            text,
-            origin: "certificate-authority of the kubeconfig",
-        }),
+        Some(pem) => Roots::Loaded(pem),
         None => Roots::System,
     };
 
@@ -339,11 +333,7 @@ fn from_context(address: &Address, context: &ContextEntries<'_>) -> Result<Clust
         .data_or_file("client-certificate")?
         .zip(user.data_or_file("client-key")?)
     {
-        let pem = |text| Pem {
-            text,
-            origin: "the kubeconfig",
-        };
-        let identity = Some((pem(&certificate), pem(&key)));
+        let identity = Some([certificate, key]);
         cluster.route.tls = tls::client_config_from_pem(cluster.verifier.clone(), identity)?;
     }
 

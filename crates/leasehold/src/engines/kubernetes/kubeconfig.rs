@@ -3,6 +3,7 @@
 use super::credentials::{ExecPlugin, Secret, UserCredentials};
 use crate::error::Error;
 use crate::net::file;
+use crate::net::tls::Pem;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
@@ -114,23 +115,24 @@ impl<'a> Entry<'a> {
 
     /// Returns the decoded field `NAME-data`, or else the content of the file that `NAME` points
     /// to. Fails with `Config` if that cannot be read.
-    pub(super) fn data_or_file(self, name: &str) -> Result<Option<Vec<u8>>, Error> {
+    pub(super) fn data_or_file(self, name: &str) -> Result<Option<Pem>, Error> {
+        let origin = format!("{name} of the kubeconfig");
         let read_error = |error: &dyn std::fmt::Display| {
-            Error::config(format!("{name} of the kubeconfig cannot be read: {error}"))
+            Error::config(format!("{origin} cannot be read: {error}"))
         };
 
         if let Some(data) = self.get_str(&format!("{name}-data")) {
             let data: String = data.split_whitespace().collect();
-            return BASE64_STANDARD
+            let text = BASE64_STANDARD
                 .decode(data)
-                .map(Some)
-                .map_err(|error| read_error(&error));
+                .map_err(|error| read_error(&error))?;
+            return Ok(Some(Pem::from_text(text, &origin)));
         }
 
-        let data_or_file = self
+        let pem = self
             .get_str(name)
-            .map(|path| file::read(self.folder.join(path)));
-        data_or_file.transpose().map_err(|error| read_error(&error))
+            .map(|path| Pem::from_file(&self.folder.join(path), &origin));
+        pem.transpose().map_err(|error| read_error(&error))
     }
 }
 
@@ -253,7 +255,7 @@ impl ContextEntries<'_> {
         }
 
         if let Some(ca) = cluster.data_or_file("certificate-authority")? {
-            info["certificate-authority-data"] = BASE64_STANDARD.encode(ca).into();
+            info["certificate-authority-data"] = BASE64_STANDARD.encode(ca.text).into();
         }
 
         let mut extensions = cluster.fields["extensions"].as_vec().into_iter().flatten();

@@ -4,6 +4,8 @@
 //! file reads MySQL's own options, and leaves the rest to the driver.
 
 use super::SCHEMA;
+#[cfg(feature = "tls")]
+use super::tls::Tls;
 use crate::engines::record::support::statements::one_line;
 use crate::error::Error;
 use crate::net::Verify;
@@ -15,6 +17,7 @@ use std::time::Duration;
 
 /// The server to connect to, and the credentials for it.
 pub(super) struct Target {
+    /// Without the URL's TLS settings, which [`Target::current_options`] adds.
     pub(super) options: Opts,
     /// True if the client falls back to plain text when the server has no usable TLS.
     pub(super) prefers_tls: bool,
@@ -23,7 +26,7 @@ pub(super) struct Target {
     /// Replaces the user and the password for each new connection.
     pub(super) credentials: CredentialSource,
     #[cfg(feature = "tls")]
-    pub(super) url: StoreUrl,
+    pub(super) tls: Option<Tls>,
 }
 
 /// The URL options that the driver does not know.
@@ -98,23 +101,24 @@ impl Target {
             None => builder,
         };
 
-        let plain = Opts::from(builder.clone());
+        let options = Opts::from(builder);
         // Preferred TLS encrypts without verification, and falls back to plain text. It does not
         // apply if TLS is mandatory, as the driver's own `require_ssl=true` also makes it, or on a
         // Unix socket, which has no TLS.
         let prefers_tls = parsed.prefers_tls
             && !encrypted
             && cfg!(feature = "tls")
-            && plain.ssl_opts().is_none()
-            && plain.socket().is_none();
+            && options.ssl_opts().is_none()
+            && options.socket().is_none();
         if prefers_tls {
             parsed.verify = Verify::Nothing;
         }
-        let options = if encrypted || prefers_tls {
-            with_tls(builder, &parsed)?.into()
-        } else {
-            plain
-        };
+        #[cfg(not(feature = "tls"))]
+        if encrypted {
+            return Err(Error::unsupported(
+                "TLS needs the feature tls, which this build lacks",
+            ));
+        }
 
         let endpoint = options
             .socket()
@@ -125,7 +129,7 @@ impl Target {
             endpoint,
             credentials: CredentialSource::default(),
             #[cfg(feature = "tls")]
-            url: parsed,
+            tls: (encrypted || prefers_tls).then(|| Tls::from_url(&parsed)),
         })
     }
 
@@ -133,17 +137,28 @@ impl Target {
         self.options.db_name().unwrap_or_default()
     }
 
-    /// Returns the driver's options with the credentials for a new connection.
-    pub(super) async fn with_current_login(&self) -> Opts {
-        let Some(fresh) = self.credentials.current().await else {
-            return self.options.clone();
-        };
+    /// True if a connection at least tries TLS.
+    pub(super) fn uses_tls(&self) -> bool {
+        #[cfg(feature = "tls")]
+        if self.tls.is_some() {
+            return true;
+        }
+        self.options.ssl_opts().is_some()
+    }
 
-        let (user, password) = fresh.with_default_user(self.options.user());
-        OptsBuilder::from_opts(self.options.clone())
-            .user(user)
-            .pass(password)
-            .into()
+    /// Returns the driver's options with the credentials and certificates for a new connection.
+    pub(super) async fn current_options(&self) -> Opts {
+        let mut options = OptsBuilder::from_opts(self.options.clone());
+        if let Some(fresh) = self.credentials.current().await {
+            let (user, password) = fresh.with_default_user(self.options.user());
+            options = options.user(user).pass(password);
+        }
+
+        #[cfg(feature = "tls")]
+        if let Some(tls) = &self.tls {
+            options = options.ssl_opts(tls.current_options());
+        }
+        options.into()
     }
 
     /// Connects. If TLS is only preferred and is unavailable, retries without it.
@@ -223,56 +238,6 @@ fn mysql_options_require_tls(parsed: &StoreUrl) -> Result<bool, Error> {
             "DISABLED, PREFERRED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY",
         )),
     }
-}
-
-#[cfg(feature = "tls")]
-fn with_tls(builder: OptsBuilder, parsed: &StoreUrl) -> Result<OptsBuilder, Error> {
-    use mysql_async::{ClientIdentity, SslOpts};
-    use std::path::PathBuf;
-
-    let roots = match parsed.ca_file() {
-        // An unusable file is reported later, once a server has been reached.
-        Some(file) => crate::net::tls::signing_certs(file).unwrap_or_default(),
-        None if parsed.verify == Verify::Nothing => Vec::new(),
-        None => crate::net::tls::system_roots(),
-    };
-    let roots = roots.into_iter().map(|root| root.to_vec().into()).collect();
-
-    let identity = parsed.client_cert().map(|(certificate, key)| {
-        ClientIdentity::new(PathBuf::from(certificate).into(), PathBuf::from(key).into())
-    });
-    let mut tls = SslOpts::default()
-        .with_disable_built_in_roots(true)
-        .with_root_certs(roots)
-        .with_client_identity(identity);
-
-    // `VERIFY_CA` accepts any host name, but only with a CA file. With the system's roots, every
-    // publicly signed certificate would pass.
-    let mode = parsed.get("ssl-mode").unwrap_or_default();
-    let any_host =
-        mode.replace('-', "_").eq_ignore_ascii_case("VERIFY_CA") && parsed.ca_file().is_some();
-    if parsed.verify == Verify::Nothing {
-        // The driver needs a root certificate even if it verifies nothing.
-        tls = tls
-            .with_danger_accept_invalid_certs(true)
-            .with_disable_built_in_roots(false);
-    } else if any_host || parsed.verify == Verify::Chain {
-        // To skip the name check, the driver ignores certificate errors whose text contains
-        // `NotValidForName`. The text of a mismatch quotes the expected name, so using that word as
-        // the name makes the driver recognize it.
-        tls = tls
-            .with_danger_skip_domain_validation(true)
-            .with_danger_tls_hostname_override(Some("NotValidForName"));
-    }
-
-    Ok(builder.ssl_opts(tls))
-}
-
-#[cfg(not(feature = "tls"))]
-fn with_tls(_: OptsBuilder, _: &StoreUrl) -> Result<OptsBuilder, Error> {
-    Err(Error::unsupported(
-        "TLS needs the feature tls, which this build lacks",
-    ))
 }
 
 #[cfg(test)]

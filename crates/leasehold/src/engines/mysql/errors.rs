@@ -2,6 +2,8 @@
 
 use super::config::Target;
 use super::error_codes::{self, NO_SUCH_TABLE};
+#[cfg(feature = "tls")]
+use super::tls::Tls;
 use crate::error::Error;
 use crate::net::dial;
 #[cfg(feature = "tls")]
@@ -103,7 +105,7 @@ pub(super) fn is_tls_unavailable(error: &MyError) -> bool {
 pub(super) fn connect_error(error: MyError, target: &Target) -> Error {
     let endpoint = &target.endpoint;
     let database = target.options.db_name().unwrap_or_default();
-    let is_plaintext = target.options.ssl_opts().is_none();
+    let is_plaintext = !target.uses_tls();
 
     let mapped = match &error {
         // The error code for this differs between servers.
@@ -153,24 +155,21 @@ fn is_tls_error(error: &MyError, cause: std::io::ErrorKind) -> bool {
 
 #[cfg(feature = "tls")]
 fn tls_error(error: &MyError, target: &Target) -> Error {
-    let roots = target.url.ca_file();
-    let identity = target.url.client_cert();
-    // The driver does not report which file is unusable.
-    if let Err(invalid) = crate::net::tls::client_config(roots.into(), target.url.verify, identity)
-    {
-        return invalid;
+    let tls = target.tls.as_ref();
+    if let Some(Err(unusable)) = tls.map(Tls::check_files) {
+        return unusable;
     }
 
     let endpoint = &target.endpoint;
     // The driver returns this error before the handshake.
-    let has_files = roots.is_some() || identity.is_some();
+    let has_files = tls.is_some_and(Tls::has_files);
     if has_files && matches!(error, MyError::Io(mysql_async::IoError::Tls(_))) {
         return Error::config(format!(
             "no TLS with {endpoint}: a client certificate must be X.509 version 3, and the CA file must contain the server certificate's issuer"
         ));
     }
 
-    if roots.is_some() && crate::net::tls::is_unsupported_cert(error) {
+    if tls.is_some_and(Tls::has_ca_file) && crate::net::tls::is_unsupported_cert(error) {
         return Error::config(format!(
             "no TLS with {endpoint}: its certificate must be X.509 version 3, and not self-signed"
         ));

@@ -25,6 +25,8 @@ mod session;
 mod settings;
 #[cfg(target_os = "linux")]
 mod socket;
+#[cfg(feature = "tls")]
+mod tls;
 
 use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
@@ -434,7 +436,7 @@ impl MysqlOpener {
 
     /// Connects to the host's first address that responds and accepts writes.
     async fn connect(&self) -> Result<(Conn, ServerSettings), Error> {
-        let options = &self.target.with_current_login().await;
+        let options = &self.target.current_options().await;
         let endpoint = &self.target.endpoint;
         let addresses = dial::resolve(options.ip_or_hostname(), options.tcp_port()).await;
         let addresses = addresses.map_err(|error| dial::connect_error(endpoint, error))?;

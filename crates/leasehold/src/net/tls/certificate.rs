@@ -109,6 +109,12 @@ impl<'a> X509<'a> {
             && key.is_some_and(|key| algorithm.verify_signature(key, message, signature).is_ok())
     }
 
+    /// True if it has the key in `info`, a `SubjectPublicKeyInfo`, which ends with the key's bits.
+    pub(super) fn has_public_key(&self, info: &[u8]) -> bool {
+        let own = self.parsed.tbs_certificate().subject_public_key_info();
+        info.ends_with(own.subject_public_key.raw_bytes())
+    }
+
     pub(super) fn is_valid_at(&self, unix_secs: u64) -> bool {
         let valid = self.parsed.tbs_certificate().validity();
         let [first, last] = [valid.not_before, valid.not_after].map(|time| time.to_unix_duration());

@@ -1,20 +1,26 @@
 //! TLS for all stores: rustls with the system's root certificates or a CA file.
 
 mod certificate;
+mod identity;
+mod renewal;
 mod verifier;
 
 pub(crate) use certificate::X509;
+#[cfg(all(feature = "mysql", feature = "tls"))]
+pub(crate) use identity::{certify, parse_key};
+pub(crate) use renewal::{Pem, Renewable};
 
 use crate::error::Error;
-use crate::net::{Verify, dial, file};
+use crate::net::{Verify, dial};
+use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
 use std::error::Error as StdError;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use verifier::CertificateVerifier;
 
@@ -28,7 +34,8 @@ pub(crate) enum Roots<'a> {
     File(&'a str),
     /// A PEM file, and the system's roots if there are any.
     FileAndSystem(&'a str),
-    Text(Pem<'a>),
+    /// Certificates that have been read already.
+    Loaded(&'a Pem),
 }
 
 impl<'a> From<Option<&'a str>> for Roots<'a> {
@@ -38,19 +45,15 @@ impl<'a> From<Option<&'a str>> for Roots<'a> {
     }
 }
 
-/// PEM-encoded certificates or a key.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Pem<'a> {
-    pub(crate) text: &'a [u8],
-    /// Where it comes from, for messages.
-    pub(crate) origin: &'a str,
+/// Decides which servers are trusted.
+#[derive(Clone)]
+pub(crate) struct Verifier {
+    inner: Arc<dyn ServerCertVerifier>,
+    is_renewable: bool,
 }
 
-/// Decides which servers are trusted.
-pub(crate) type Verifier = Arc<dyn ServerCertVerifier>;
-
 /// Builds a configuration that trusts `roots`. `identity` has the paths of the client certificate
-/// and its key, for mTLS.
+/// and its key, for mTLS. Each handshake reads the files again.
 ///
 /// # Errors
 /// Config, if there are no roots or a file cannot be used.
@@ -60,25 +63,8 @@ pub(crate) fn client_config(
     identity: Option<(&str, &str)>,
 ) -> Result<Arc<ClientConfig>, Error> {
     let verifier = build_verifier(roots, verify, None)?;
-    let Some((certificate, key)) = identity else {
-        return client_config_from_pem(verifier, None);
-    };
-
-    let texts = (
-        read_file("certificates", certificate)?,
-        read_file("private key", key)?,
-    );
-    let identity = (
-        Pem {
-            text: &texts.0,
-            origin: certificate,
-        },
-        Pem {
-            text: &texts.1,
-            origin: key,
-        },
-    );
-    client_config_from_pem(verifier, Some(identity))
+    let identity = identity.map(|(certificate, key)| read_identity(certificate, key));
+    client_config_from_pem(verifier, identity.transpose()?)
 }
 
 /// Like [`client_config`], but with the client certificate and its key as PEM.
@@ -87,10 +73,9 @@ pub(crate) fn client_config(
 /// Config, if they cannot be used.
 pub(crate) fn client_config_from_pem(
     verifier: Verifier,
-    identity: Option<(Pem<'_>, Pem<'_>)>,
+    identity: Option<[Pem; 2]>,
 ) -> Result<Arc<ClientConfig>, Error> {
-    let provider = Arc::new(default_provider());
-    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
+    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
     let builder = builder
         .with_safe_default_protocol_versions()
         .map_err(|error| {
@@ -99,40 +84,21 @@ pub(crate) fn client_config_from_pem(
     // rustls calls every custom verifier dangerous. Ours implements each level of `Verify`.
     let builder = builder
         .dangerous()
-        .with_custom_certificate_verifier(verifier);
+        .with_custom_certificate_verifier(verifier.inner);
 
-    let Some((certificate, key)) = identity else {
-        return Ok(Arc::new(builder.with_no_client_auth()));
+    let is_renewable = verifier.is_renewable || identity.iter().flatten().any(Pem::is_renewable);
+    let mut config = match identity {
+        Some(sources) => {
+            builder.with_client_cert_resolver(Arc::new(Renewable::new(sources, identity::parse)?))
+        }
+        None => builder.with_no_client_auth(),
     };
 
-    let chain = parse_certs(certificate)?;
-    let key = PrivateKeyDer::from_pem_slice(key.text).map_err(|error| {
-        Error::config(format!("the private key in {} cannot be read", key.origin)).caused_by(error)
-    })?;
-
-    let mismatch = |error: rustls::Error| {
-        Error::config(format!(
-            "the certificate in {} does not match its key",
-            certificate.origin
-        ))
-        .caused_by(error)
-    };
-    let key = provider
-        .key_provider
-        .load_private_key(key)
-        .map_err(mismatch)?;
-
-    // WebPKI cannot parse a version 1 certificate, so it cannot be compared with its key here. The
-    // server then rejects a mismatch.
-    let is_v1 = X509::parse(&chain[0]).is_some_and(|certificate| certificate.is_v1());
-    let certified = CertifiedKey::new(chain, key);
-    if !is_v1 {
-        certified.keys_match().map_err(mismatch)?;
+    // A resumed session would keep the certificates of the connection that began it.
+    if is_renewable {
+        config.resumption = Resumption::disabled();
     }
-
-    Ok(Arc::new(builder.with_client_cert_resolver(Arc::new(
-        SingleCertAndKey::from(certified),
-    ))))
+    Ok(Arc::new(config))
 }
 
 /// Verifies servers against `roots`, and against `name` instead of their host if there is one.
@@ -144,35 +110,49 @@ pub(crate) fn build_verifier(
     verify: Verify,
     name: Option<ServerName<'static>>,
 ) -> Result<Verifier, Error> {
-    let from_pem =
-        |pem: Pem<'_>| CertificateVerifier::from_file(parse_certs(pem)?, pem.origin, verify);
     let empty = || CertificateVerifier::new(RootCertStore::empty(), verify);
-
-    let mut verifier = match roots {
-        _ if verify == Verify::Nothing => empty(),
-        Roots::System => CertificateVerifier::new(system_root_store()?, verify),
-        // Reading the system's roots would take longer than the rest of a simulator run.
-        #[cfg(feature = "_simulation")]
-        Roots::SystemIfAny if crate::runtime::hooks::current().is_some() => empty(),
-        Roots::SystemIfAny => system_root_store()
-            .map_or_else(|_| empty(), |roots| CertificateVerifier::new(roots, verify)),
-        Roots::File(origin) => from_pem(Pem {
-            text: &read_file("certificates", origin)?,
-            origin,
-        })?,
-        Roots::FileAndSystem(origin) => {
-            let text = read_file("certificates", origin)?;
-            from_pem(Pem {
-                text: &text,
-                origin,
-            })?
-            .with_authorities(system_roots())
-        }
-        Roots::Text(pem) => from_pem(pem)?,
+    let fixed = |verifier: CertificateVerifier| Verifier {
+        inner: Arc::new(verifier.with_name(name.clone())),
+        is_renewable: false,
     };
 
-    verifier.name = name;
-    Ok(Arc::new(verifier))
+    let source = match roots {
+        _ if verify == Verify::Nothing => return Ok(fixed(empty())),
+        Roots::System => {
+            return Ok(fixed(CertificateVerifier::new(
+                system_root_store()?,
+                verify,
+            )));
+        }
+        // Reading the system's roots would take longer than the rest of a simulator run.
+        #[cfg(feature = "_simulation")]
+        Roots::SystemIfAny if crate::runtime::hooks::current().is_some() => {
+            return Ok(fixed(empty()));
+        }
+        Roots::SystemIfAny => {
+            let roots = system_root_store().unwrap_or_else(|_| RootCertStore::empty());
+            return Ok(fixed(CertificateVerifier::new(roots, verify)));
+        }
+        Roots::File(file) | Roots::FileAndSystem(file) => read_file("certificates", file)?,
+        Roots::Loaded(pem) => pem.clone(),
+    };
+
+    let system = match roots {
+        Roots::FileAndSystem(_) => system_roots(),
+        _ => Vec::new(),
+    };
+    let is_renewable = source.is_renewable();
+    let renewable = Renewable::new([source], move |[pem]| {
+        let verifier = CertificateVerifier::from_file(parse_certs(pem)?, &pem.origin, verify)?;
+        Ok(verifier
+            .with_authorities(system.clone())
+            .with_name(name.clone()))
+    })?;
+
+    Ok(Verifier {
+        inner: Arc::new(renewable),
+        is_renewable,
+    })
 }
 
 /// Returns the error for a failed handshake, or `None` if the network failed. `plain_scheme` is how
@@ -317,14 +297,24 @@ fn rustls_cause<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::E
     dial::causes(error).find_map(|cause| cause.downcast_ref())
 }
 
+/// Reads the files of a client certificate and of its key.
+pub(crate) fn read_identity(certificate: &str, key: &str) -> Result<[Pem; 2], Error> {
+    Ok([
+        read_file("certificates", certificate)?,
+        read_file("private key", key)?,
+    ])
+}
+
 /// Reads a file. `kind` describes its content in the error message.
-pub(crate) fn read_file(kind: &str, path: &str) -> Result<Vec<u8>, Error> {
-    file::read(path).map_err(|error: io::Error| {
+pub(crate) fn read_file(kind: &str, path: &str) -> Result<Pem, Error> {
+    Pem::from_file(Path::new(path), path).map_err(|error| {
         Error::config(format!("the {kind} in {path} cannot be read")).caused_by(error)
     })
 }
 
-fn parse_certs(Pem { text, origin }: Pem<'_>) -> Result<Vec<CertificateDer<'static>>, Error> {
+/// Returns at least one certificate.
+pub(crate) fn parse_certs(pem: &Pem) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let Pem { text, origin, .. } = pem;
     let certs: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
     let certs = certs.map_err(|error| {
         Error::config(format!("the certificates in {origin} cannot be read")).caused_by(error)
@@ -338,16 +328,15 @@ fn parse_certs(Pem { text, origin }: Pem<'_>) -> Result<Vec<CertificateDer<'stat
     Ok(certs)
 }
 
-/// Returns the CA certificates in `file`, since the MySQL driver accepts no other kind. Includes
+/// Returns the CA certificates of a file, since the MySQL driver accepts no other kind. Includes
 /// self-issued certificates, which may be the server's own.
 ///
 /// # Errors
 /// Config, if the file cannot be used.
-pub(crate) fn signing_certs(file: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let mut certs = parse_certs(Pem {
-        text: &read_file("certificates", file)?,
-        origin: file,
-    })?;
+pub(crate) fn signing_certs(pem: &Pem) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let mut certs = parse_certs(pem)?;
+    CertificateVerifier::from_file(certs.clone(), &pem.origin, Verify::All)?;
+
     certs.retain(|certificate| {
         X509::parse(certificate)
             .is_some_and(|parsed| parsed.is_ca() || parsed.has_issuer_name(&parsed))

@@ -4,6 +4,7 @@
 //! checked: `Nothing`, the `Chain` up to a trusted certificate, or `All`, which adds the host name.
 
 use super::certificate::X509;
+use super::renewal::Renewable;
 use crate::error::Error;
 use crate::net::Verify;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -28,7 +29,7 @@ pub(super) struct CertificateVerifier {
     algorithms: WebPkiSupportedAlgorithms,
     verify: Verify,
     /// The name that the certificate must have, if it is not the host's.
-    pub(super) name: Option<ServerName<'static>>,
+    name: Option<ServerName<'static>>,
 }
 
 impl CertificateVerifier {
@@ -86,6 +87,11 @@ impl CertificateVerifier {
     ) -> CertificateVerifier {
         self.authorities.add_parsable_certificates(roots);
         self
+    }
+
+    /// Expects `name` instead of the host's, if there is one.
+    pub(super) fn with_name(self, name: Option<ServerName<'static>>) -> CertificateVerifier {
+        CertificateVerifier { name, ..self }
     }
 
     /// Verifies that one of `roots`, or the CA file, vouches for a certificate.
@@ -244,6 +250,43 @@ impl ServerCertVerifier for CertificateVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
+    }
+}
+
+/// Only the chain depends on the CA file, so a handshake reads it once.
+impl ServerCertVerifier for Renewable<CertificateVerifier, 1> {
+    fn verify_server_cert(
+        &self,
+        cert: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        host: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        self.current()
+            .verify_server_cert(cert, intermediates, host, ocsp_response, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.last_good().verify_tls12_signature(message, cert, dss)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.last_good().verify_tls13_signature(message, cert, dss)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.last_good().supported_verify_schemes()
     }
 }
 
