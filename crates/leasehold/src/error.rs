@@ -266,7 +266,11 @@ impl RequestError for Error {
     }
 
     fn unanswered() -> Error {
-        Error::unavailable("the store did not answer in time").with_unknown_outcome()
+        let message = crate::runtime::slow_lookup().map_or_else(
+            || "the store did not answer in time".to_owned(),
+            |lookup| format!("no response in time, and {lookup}"),
+        );
+        Error::unavailable(message).with_unknown_outcome()
     }
 
     fn overloaded() -> Error {

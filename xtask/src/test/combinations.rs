@@ -5,7 +5,7 @@ use std::io;
 
 /// A group, and the beginnings of the names of its tests. The comments say what covers them by
 /// default. A test of what is special about a store does not belong here.
-const COMBINATIONS: [(&str, &[&str]); 10] = [
+const COMBINATIONS: [(&str, &[&str]); 11] = [
     // These send thousands of requests that each take milliseconds. All four stores share the
     // record engine with PostgreSQL and MySQL, and their own groups check exclusion under faults.
     (
@@ -39,6 +39,17 @@ const COMBINATIONS: [(&str, &[&str]); 10] = [
             "rivals::tree_dies_first_if_holder_on_etcd",
             "rivals::tree_dies_first_if_holder_on_mysql",
             "rivals::tree_dies_first_if_holder_on_zookeeper",
+        ],
+    ),
+    (
+        "slow_lookups",
+        &[
+            "slow_lookups::holder_on_etcd",
+            "slow_lookups::holder_on_kubernetes",
+            "slow_lookups::holder_on_mysql",
+            "slow_lookups::holder_on_objects",
+            "slow_lookups::holder_on_postgres",
+            "slow_lookups::holder_on_zookeeper",
         ],
     ),
     (

@@ -313,10 +313,7 @@ impl<'a> LockClient<'a> {
 
     /// Returns the fault for a store that did not respond before the timeout.
     pub fn timeout_fault(&self, name: &str) -> Fault {
-        let message = format!(
-            "{name} was not granted: {} does not answer",
-            self.store.title()
-        );
+        let message = format!("{name} was not granted: {}", self.store.silence_reason());
         Fault {
             code: exit::UNAVAILABLE,
             message,

@@ -3,6 +3,7 @@
 use crate::output::stderr::print_message;
 use crate::store::Store;
 use leasehold::Error;
+use leasehold::runtime::slow_lookup;
 use std::error::Error as _;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -44,9 +45,19 @@ impl OutageReporter {
     }
 }
 
+impl Store {
+    /// Explains why there is neither a response nor an error.
+    pub fn silence_reason(&self) -> String {
+        slow_lookup().unwrap_or_else(|| format!("{} does not answer", self.title()))
+    }
+}
+
 fn outage_message(store: &str, error: &Error) -> String {
     // The kind of an error does not tell these cases apart, so they are recognized by their text.
     let text = error.to_string();
+    if text.contains("the DNS lookup of") {
+        return format!("{store} cannot be reached, still trying: {error}");
+    }
     if text.contains("did not answer") {
         return format!("{store} does not answer, still trying");
     }

@@ -4,6 +4,7 @@ use super::Store;
 use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
 use leasehold::Error;
+use leasehold::runtime::slow_lookup;
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::future::pending;
@@ -53,7 +54,7 @@ impl UnreachedWarning {
         if self.is_needed {
             let cause = match self.last_error.take() {
                 Some(error) => Fault::from(error).message,
-                None => "no response".into(),
+                None => slow_lookup().unwrap_or_else(|| "no response".into()),
             };
             print_message(format_args!(
                 "warning: {} has not been reached in {} s, still trying; check its URL: {cause}",

@@ -65,6 +65,8 @@ mod shell_warnings;
 mod signals;
 #[cfg(feature = "objects")]
 mod slow_list;
+#[cfg(all(target_os = "linux", target_env = "gnu", feature = "_servers"))]
+mod slow_lookups;
 #[cfg(feature = "_servers")]
 mod stores;
 mod support;

@@ -1,7 +1,7 @@
 //! Connects to hosts with several addresses, some of which may not respond.
 
 use crate::error::Error;
-use crate::runtime::Runtime;
+use crate::runtime::{Runtime, lookup};
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
@@ -11,13 +11,13 @@ use std::error::Error as StdError;
 use std::future::poll_fn;
 use std::io;
 use std::iter::successors;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 
 /// How long an attempt may take before the next one starts in parallel.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -37,23 +37,56 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// such a drop, so clients also ask a database to end silent sessions.
 pub(crate) const RETRANSMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Resolves `host`, and keeps the system's order of addresses.
+/// How long an attempt waits for a lookup. The rest of [`MAX_CONNECT_DURATION`] is for the server.
+pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// Shorter than every timeout that is passed to [`with_stall_timeout`].
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Resolves `host`, and keeps the system's order of addresses. A slow lookup is no stalled
+/// connection, so this wakes its task regularly, which [`with_stall_timeout`] counts as progress.
 ///
 /// # Errors
-/// `NotFound` for an unknown host, which distinguishes it from a server that is down.
-pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+/// `NotFound` if the lookup fails or times out, which distinguishes it from a server that is down.
+pub(crate) async fn resolve(
+    runtime: &Runtime,
+    host: &str,
+    port: u16,
+) -> io::Result<Vec<SocketAddr>> {
+    let mut lookup = pin!(addresses_of(host));
+
+    for _ in 0..LOOKUP_TIMEOUT.as_millis() / PROGRESS_INTERVAL.as_millis() {
+        let tick = pin!(runtime.sleep_anywhere(PROGRESS_INTERVAL));
+        if let Either::Left((found, _)) = select(&mut lookup, tick).await {
+            let mut addresses = found?;
+            addresses
+                .iter_mut()
+                .for_each(|address| address.set_port(port));
+            return Ok(addresses);
+        }
+    }
+
+    Err(io::Error::new(
+        io::ErrorKind::NotFound,
+        lookup::describe_delay(host),
+    ))
+}
+
+/// Like [`resolve`], but without a timeout, and with the port 0.
+pub(super) async fn addresses_of(host: &str) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(address) = host.parse::<IpAddr>() {
+        return Ok(vec![(address, 0).into()]);
+    }
+
     // Without `/etc/hosts`, as in an empty container image, musl would wait for a name server.
     if host.eq_ignore_ascii_case("localhost") && !Path::new("/etc/hosts").exists() {
         return Ok(vec![
-            (Ipv4Addr::LOCALHOST, port).into(),
-            (Ipv6Addr::LOCALHOST, port).into(),
+            (Ipv4Addr::LOCALHOST, 0).into(),
+            (Ipv6Addr::LOCALHOST, 0).into(),
         ]);
     }
 
-    let found = lookup_host((host, port)).await;
-    Ok(found
-        .map_err(|error| io::Error::new(io::ErrorKind::NotFound, error))?
-        .collect())
+    lookup::look_up(host).await
 }
 
 /// Connects to one address.

@@ -13,6 +13,7 @@ mod caller_runtime;
 pub(crate) mod disk;
 #[cfg(feature = "_simulation")]
 pub(crate) mod hooks;
+pub(crate) mod lookup;
 #[cfg_attr(unix, path = "unix/mod.rs")]
 #[cfg_attr(windows, path = "windows/mod.rs")]
 pub(crate) mod system;
@@ -27,6 +28,8 @@ pub(crate) use alarm::Alarm;
 #[cfg(feature = "sqlite")]
 pub(crate) use boot_clock::BootClock;
 pub(crate) use caller_runtime::CallerRuntime;
+#[doc(hidden)]
+pub use lookup::slow_lookup;
 #[cfg(all(target_os = "linux", not(test)))]
 pub(crate) use system::Alarm;
 #[cfg(feature = "sqlite")]

@@ -241,7 +241,7 @@ impl StoreLink {
     }
 
     fn error(&self) -> Error {
-        let no_reply = || Error::unavailable(format!("{} does not answer", self.key.store.title()));
+        let no_reply = || Error::unavailable(self.key.store.silence_reason());
         self.last_error.borrow().clone().unwrap_or_else(no_reply)
     }
 

@@ -107,12 +107,12 @@ impl EtcdOpener {
     }
 
     /// Connects to the first of a server's addresses that responds.
-    async fn open_server(&self, host: &str) -> Result<(Session, IoTask), Error> {
-        let (name, port) = host_and_port(host);
-        let addresses = dial::resolve(name, port)
-            .await
-            .map_err(|error| dial::connect_error(host, error))?;
-
+    async fn open_server(
+        &self,
+        host: &str,
+        addresses: Vec<SocketAddr>,
+    ) -> Result<(Session, IoTask), Error> {
+        let name = host_and_port(host).0;
         let attempts = addresses
             .into_iter()
             .map(|address| self.open_at(host, address));
@@ -234,7 +234,7 @@ impl Opener for EtcdOpener {
             return self.open_simulated(pool).await;
         }
 
-        let open = |index: usize| self.open_server(&self.servers.hosts[index]);
+        let open = |host, addresses| self.open_server(host, addresses);
         self.servers
             .login
             .source

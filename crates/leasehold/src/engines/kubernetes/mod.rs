@@ -58,7 +58,7 @@ use watch::LeaseWatches;
 /// credentials or missing permissions, otherwise `Unavailable`.
 ///
 /// # Cancel safety
-/// If the future is dropped, its request stops within 10 s.
+/// If the future is dropped, its request stops within 30 s.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     let tag_error = |error: Error| error.with_engine(Kubernetes::NAME);
     let address = cluster::parse_url(url).map_err(tag_error)?;
@@ -77,7 +77,9 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
 
     let cloned = Arc::clone(&shared);
     let read_only = context.events.is_read_only();
-    http::open(context.runtime(), || false, async move {
+    let watched = Arc::clone(&shared);
+    let is_slow = move || watched.api.http.had_slow_lookup();
+    http::open(context.runtime(), is_slow, async move {
         check_access(&cloned.api, read_only).await
     })
     .await

@@ -438,7 +438,8 @@ impl MysqlOpener {
     async fn connect(&self) -> Result<(Conn, ServerSettings), Error> {
         let options = &self.target.current_options().await;
         let endpoint = &self.target.endpoint;
-        let addresses = dial::resolve(options.ip_or_hostname(), options.tcp_port()).await;
+        let addresses =
+            dial::resolve(&self.runtime, options.ip_or_hostname(), options.tcp_port()).await;
         let addresses = addresses.map_err(|error| dial::connect_error(endpoint, error))?;
 
         let attempts = addresses.into_iter().map(|address| async move {

@@ -68,7 +68,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     let read_only = context.events.is_read_only();
     let etags = http::open(
         context.runtime(),
-        move || http.has_responded(),
+        move || http.has_responded() || http.had_slow_lookup(),
         async move {
             if read_only {
                 probe.check_access().await

@@ -6,6 +6,7 @@ use super::sql::Sql;
 use super::tls::Tls;
 use crate::error::Error;
 use crate::net::{Verify, dial};
+use crate::runtime::Runtime;
 use crate::runtime::system::user_paths;
 use crate::url::libpq_tls::{LibpqTls, SSL_MODES};
 use crate::url::settings::{StoreUrl, decode, format_address, host_and_port};
@@ -435,12 +436,12 @@ impl Host {
     }
 
     /// Resolves the host name. Empty for a Unix socket, or if the URL sets `hostaddr`.
-    pub(super) async fn addresses(&self) -> Result<Vec<SocketAddr>, Error> {
+    pub(super) async fn addresses(&self, runtime: &Runtime) -> Result<Vec<SocketAddr>, Error> {
         let ([PgHost::Tcp(name)], []) = (self.minimal.get_hosts(), self.minimal.get_hostaddrs())
         else {
             return Ok(Vec::new());
         };
-        dial::resolve(name, 0)
+        dial::resolve(runtime, name, 0)
             .await
             .map_err(|error| dial::connect_error(&self.endpoint, error))
     }

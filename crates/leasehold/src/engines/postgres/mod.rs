@@ -395,7 +395,7 @@ impl PgOpener {
 
     /// Connects to one host, which must accept writes.
     async fn connect(self: &Arc<Self>, host: &Host) -> Result<(Session, IoTask), Error> {
-        let addresses = host.addresses().await?;
+        let addresses = host.addresses(&self.runtime).await?;
         let host = &self.target.with_current_login(host).await;
         let connected = match self.connect_to_any(&host.config, &addresses).await {
             // A pooler may reject the settings, so the connection is retried without them.

@@ -10,7 +10,9 @@ use super::{leader_time, write_number};
 use crate::engine::Context;
 use crate::engines::record::claims::Claims;
 use crate::engines::record::support::link::{IoTask, Opener, drive};
-use crate::engines::record::support::servers::{Servers, host_and_port};
+use crate::engines::record::support::servers::Servers;
+#[cfg(feature = "tls")]
+use crate::engines::record::support::servers::host_and_port;
 use crate::error::Error;
 use crate::net::dial;
 use crate::runtime::{Runtime, Unpoisoned};
@@ -19,6 +21,7 @@ use crate::url::settings::StoreUrl;
 use futures_util::future::select;
 use leasehold_core::Instant;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -190,9 +193,13 @@ impl ZookeeperOpener {
         })
     }
 
-    async fn connect(&self, host: &str) -> Result<Box<dyn Socket>, Error> {
+    async fn connect(
+        &self,
+        host: &str,
+        addresses: &[SocketAddr],
+    ) -> Result<Box<dyn Socket>, Error> {
         let dial_error = |error: io::Error| dial::connect_error(host, error);
-        let stream = self.dial(host).await.map_err(dial_error)?;
+        let stream = self.dial(addresses.to_vec()).await.map_err(dial_error)?;
 
         #[cfg(feature = "tls")]
         if let Some(config) = &self.tls {
@@ -218,9 +225,7 @@ impl ZookeeperOpener {
 
     /// Connects to the first of a host's addresses that responds. Each attempt starts with a
     /// different one, since a hung server still accepts connections.
-    async fn dial(&self, host: &str) -> io::Result<TcpStream> {
-        let (name, port) = host_and_port(host);
-        let mut addresses = dial::resolve(name, port).await?;
+    async fn dial(&self, mut addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
         let first = self.attempts.fetch_add(1, Ordering::Relaxed) % addresses.len().max(1);
         addresses.rotate_left(first);
 
@@ -229,8 +234,12 @@ impl ZookeeperOpener {
         connected.unwrap_or_else(|| Err(io::ErrorKind::NotFound.into()))
     }
 
-    async fn open_host(&self, host: &str) -> Result<(Connection, IoTask), Error> {
-        let stream = self.connect(host).await?;
+    async fn open_host(
+        &self,
+        host: &str,
+        addresses: Vec<SocketAddr>,
+    ) -> Result<(Connection, IoTask), Error> {
+        let stream = self.connect(host, &addresses).await?;
         let changed = Arc::new(Notify::new());
         let opened = Session::open(
             stream,
@@ -241,7 +250,12 @@ impl ZookeeperOpener {
         .await;
         let (session, io_task) = match opened {
             Ok(opened) => opened,
-            Err(error) => return Err(self.explain_rejection(host).await.caused_by(error)),
+            Err(error) => {
+                return Err(self
+                    .explain_rejection(host, &addresses)
+                    .await
+                    .caused_by(error));
+            }
         };
 
         let mut io_task = Box::pin(io_task);
@@ -263,7 +277,7 @@ impl ZookeeperOpener {
 
     /// Finds out why a server closed the connection instead of opening a session. The error is
     /// temporary, since a server that lacks transactions may just lag behind its leader.
-    async fn explain_rejection(&self, host: &str) -> Error {
+    async fn explain_rejection(&self, host: &str, addresses: &[SocketAddr]) -> Error {
         let message = format!(
             "{host} refuses a session: it may be starting, or this host may have reached maxClientCnxns (60 connections by default)"
         );
@@ -273,7 +287,7 @@ impl ZookeeperOpener {
         }
 
         let remedy = "if ZooKeeper was replaced or has lost its data, restart this process and reset your fences, since tokens start again";
-        let newest = Runtime::timeout(STATUS_TIMEOUT, self.newest_zxid(host)).await;
+        let newest = Runtime::timeout(STATUS_TIMEOUT, self.newest_zxid(host, addresses)).await;
         Error::unavailable(match newest.flatten() {
             Some(newest) if newest < seen => format!(
                 "{host} has older data than this client has seen (transaction {newest:#x}, not {seen:#x}): {remedy}"
@@ -284,8 +298,8 @@ impl ZookeeperOpener {
     }
 
     /// Reads a server's newest transaction with `srvr`, the one command that is enabled by default.
-    async fn newest_zxid(&self, host: &str) -> Option<i64> {
-        let mut stream = self.connect(host).await.ok()?;
+    async fn newest_zxid(&self, host: &str, addresses: &[SocketAddr]) -> Option<i64> {
+        let mut stream = self.connect(host, addresses).await.ok()?;
         stream.write_all(b"srvr").await.ok()?;
 
         let mut lines = BufReader::new(stream.take(MAX_STATUS_SIZE)).lines();
@@ -398,7 +412,7 @@ impl Opener for ZookeeperOpener {
     type Session = Connection;
 
     async fn open(self: &Arc<Self>) -> Result<(Connection, IoTask), Error> {
-        let open = |index: usize| self.open_host(&self.servers.hosts[index]);
+        let open = |host, addresses| self.open_host(host, addresses);
         self.servers
             .login
             .source

@@ -5,6 +5,7 @@
 //! turns failures into errors, and decides whether the server may have executed a failed request.
 
 mod pool;
+mod resolver;
 
 use crate::error::Error;
 use crate::net::tls::{self, Remedies, Roots, client_config};
@@ -140,6 +141,11 @@ impl Http {
 
     pub(crate) fn has_responded(&self) -> bool {
         self.state.locked().last_date.is_some()
+    }
+
+    /// True if the service's name has taken long to resolve.
+    pub(crate) fn had_slow_lookup(&self) -> bool {
+        self.state.locked().client.had_slow_lookup()
     }
 
     pub(crate) fn is_minio(&self) -> bool {
@@ -322,13 +328,13 @@ pub(crate) fn is_rate_limit(error: &Error) -> bool {
 }
 
 /// Runs a client's first requests on the driver's thread, where its connections stay. The timeout
-/// is tripled if `has_responded` shows that the server is only slow.
+/// is tripled if `is_slow` shows that the server or a lookup is only slow.
 ///
 /// # Errors
 /// Those of `work`, and unavailable if it takes too long.
 pub(crate) async fn open<T, F>(
     runtime: &Runtime,
-    has_responded: impl Fn() -> bool + Send + 'static,
+    is_slow: impl Fn() -> bool + Send + 'static,
     work: F,
 ) -> Result<T, Error>
 where
@@ -342,7 +348,7 @@ where
         let mut result = clock
             .timeout_at(clock.now() + OPEN_TIMEOUT, &mut work)
             .await;
-        if result.is_none() && has_responded() {
+        if result.is_none() && is_slow() {
             result = clock.timeout_at(clock.now() + OPEN_TIMEOUT * 2, work).await;
         }
         result.unwrap_or_else(timed_out)

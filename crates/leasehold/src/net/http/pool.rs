@@ -1,13 +1,14 @@
 //! The HTTP connections of one client.
 
 use super::HttpRoute;
+use super::resolver::{Resolver, retry_during_lookup};
 use crate::error::Error;
+#[cfg(target_os = "linux")]
 use crate::net::dial;
 #[cfg(feature = "_simulation")]
 use crate::runtime::hooks::{NetworkRequest, SimulatedPool};
 #[cfg(feature = "objects")]
 use object_store::client::{HttpRequest, HttpResponse, HttpService};
-use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Proxy};
 use std::error::Error as StdError;
@@ -23,7 +24,7 @@ pub(crate) type TransportError = Box<dyn StdError + Send + Sync>;
 /// A connection pool. Clones share it.
 #[derive(Clone)]
 pub(crate) enum HttpPool {
-    Real(Client),
+    Real(Client, Resolver),
     #[cfg(feature = "_simulation")]
     Simulated(SimulatedPool),
 }
@@ -41,10 +42,11 @@ impl HttpPool {
 
         let unusable =
             |error| Error::config("the settings for HTTP cannot be used").caused_by(error);
-        let builder = Client::builder();
+        let resolver = Resolver::new(route.host.clone().filter(|_| route.proxy.is_none()));
+        let builder = Client::builder().dns_resolver(resolver.clone());
         let builder = match (&route.proxy, &route.host) {
             (Some(proxy), _) => builder.proxy(Proxy::all(proxy.clone()).map_err(unusable)?),
-            (None, Some(host)) => builder.no_proxy().dns_resolver(FixedHost(host.clone())),
+            (None, Some(_)) => builder.no_proxy(),
             // A proxy cannot reach this host's loopback address, and `kubectl` bypasses it too.
             (None, None) if route.is_local => builder.no_proxy(),
             (None, None) => builder,
@@ -63,14 +65,19 @@ impl HttpPool {
             .user_agent(concat!("leasehold/", env!("CARGO_PKG_VERSION")))
             .tls_backend_preconfigured((*route.tls).clone())
             .build();
-        client.map(HttpPool::Real).map_err(unusable)
+        Ok(HttpPool::Real(client.map_err(unusable)?, resolver))
+    }
+
+    /// True if a request has had to wait for a slow lookup.
+    pub(super) fn had_slow_lookup(&self) -> bool {
+        matches!(self, HttpPool::Real(_, resolver) if resolver.was_slow())
     }
 
     /// Sends a request of the crate `object_store`.
     #[cfg(feature = "objects")]
     pub(crate) async fn call(&self, request: HttpRequest) -> Result<HttpResponse, TransportError> {
         match self {
-            HttpPool::Real(client) => Ok(client.call(request).await?),
+            HttpPool::Real(client, _) => retry_during_lookup(|| client.call(request.clone())).await,
             #[cfg(feature = "_simulation")]
             HttpPool::Simulated(pool) => {
                 let (head, body) = request.into_parts();
@@ -90,7 +97,10 @@ impl HttpPool {
         request: reqwest::Request,
     ) -> Result<reqwest::Response, TransportError> {
         match self {
-            HttpPool::Real(client) => Ok(client.execute(request).await?),
+            HttpPool::Real(client, _) => {
+                let copy = || request.try_clone().expect("no request has a streamed body");
+                retry_during_lookup(|| client.execute(copy())).await
+            }
             #[cfg(feature = "_simulation")]
             HttpPool::Simulated(pool) => {
                 let body = request
@@ -110,16 +120,6 @@ impl HttpPool {
                     .into())
             }
         }
-    }
-}
-
-/// Resolves every name to the addresses of one host.
-struct FixedHost(String);
-
-impl Resolve for FixedHost {
-    fn resolve(&self, _: Name) -> Resolving {
-        let host = self.0.clone();
-        Box::pin(async move { Ok(Box::new(dial::resolve(&host, 0).await?.into_iter()) as Addrs) })
     }
 }
 

@@ -5,11 +5,14 @@ use crate::net::dial;
 use crate::runtime::Runtime;
 use crate::url::CredentialSource;
 use crate::url::settings::{self, StoreUrl, decode};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// How long each handshake step may take on one of several servers before the next one is tried.
+/// How long a lookup or a handshake step may take on one of several servers before the next one is tried.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The parts of `//USER:PASSWORD@HOST:PORT,HOST:PORT/PATH`.
@@ -82,36 +85,58 @@ impl Servers {
         })
     }
 
-    /// Connects to the first server that responds. `open` receives the server's index.
+    /// Connects to the first server that responds. `open` receives one of the hosts, and its
+    /// addresses.
     ///
     /// # Errors
     /// The last server's error. An error that all servers would return is returned at once.
-    pub(crate) async fn open_first<T, F>(
-        &self,
+    pub(crate) async fn open_first<'a, T, F>(
+        &'a self,
         runtime: &Runtime,
-        open: impl Fn(usize) -> F,
+        open: impl Fn(&'a str, Vec<SocketAddr>) -> F,
     ) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
         let mut last_error = timeout_error(&self.hosts.join(", "));
-        for _ in &self.hosts {
-            let index = self.next.fetch_add(1, Ordering::Relaxed) % self.hosts.len();
-            let opening = open(index);
-            let opened = match self.hosts.len() {
+        let mut untried = self.hosts.len();
+        let mut lookups = FuturesUnordered::new();
+
+        while untried > 0 || !lookups.is_empty() {
+            if untried > 0 {
+                untried -= 1;
+                lookups.push(self.resolve_next(runtime));
+            }
+
+            // A slow lookup continues, but does not hold up the next server.
+            let Some(Some((host, addresses))) =
+                Runtime::timeout(STEP_TIMEOUT, lookups.next()).await
+            else {
+                continue;
+            };
+            let opened = match addresses {
+                Err(error) => Some(Err(dial::connect_error(host, error))),
                 // There is no other server to try, so the short timeout would gain nothing.
-                1 => Some(opening.await),
-                _ => dial::with_stall_timeout(runtime, STEP_TIMEOUT, opening).await,
+                Ok(addresses) if self.hosts.len() == 1 => Some(open(host, addresses).await),
+                Ok(addresses) => {
+                    dial::with_stall_timeout(runtime, STEP_TIMEOUT, open(host, addresses)).await
+                }
             };
 
             match opened {
                 Some(Err(error)) if error.kind() == ErrorKind::Unavailable => last_error = error,
                 Some(result) => return result,
-                None => last_error = timeout_error(&self.hosts[index]),
+                None => last_error = timeout_error(host),
             }
         }
 
         Err(last_error)
+    }
+
+    async fn resolve_next(&self, runtime: &Runtime) -> (&str, io::Result<Vec<SocketAddr>>) {
+        let host = &self.hosts[self.next.fetch_add(1, Ordering::Relaxed) % self.hosts.len()];
+        let (name, port) = host_and_port(host);
+        (host, dial::resolve(runtime, name, port).await)
     }
 }
 

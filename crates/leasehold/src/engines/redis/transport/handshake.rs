@@ -76,7 +76,11 @@ pub(crate) async fn open(
 
     let opened = first_ok(
         runtime,
-        resolve(target).await?.into_iter().map(attempt).collect(),
+        resolve(runtime, target)
+            .await?
+            .into_iter()
+            .map(attempt)
+            .collect(),
     )
     .await;
     // While credentials are being rotated, this turns a rejected login into a temporary error.
@@ -107,7 +111,11 @@ pub(crate) async fn open_authenticated(
 
     first_ok(
         runtime,
-        resolve(target).await?.into_iter().map(attempt).collect(),
+        resolve(runtime, target)
+            .await?
+            .into_iter()
+            .map(attempt)
+            .collect(),
     )
     .await
 }
@@ -174,8 +182,8 @@ async fn connect(
     ))
 }
 
-async fn resolve(target: &Target) -> Result<Vec<Option<SocketAddr>>, Error> {
-    socket::resolve(target)
+async fn resolve(runtime: &Runtime, target: &Target) -> Result<Vec<Option<SocketAddr>>, Error> {
+    socket::resolve(runtime, target)
         .await
         .map_err(|error| connect_error(error).while_connecting(target))
 }

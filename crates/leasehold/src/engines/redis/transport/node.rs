@@ -162,7 +162,13 @@ impl Node {
 
         if self.caller_runtime.is_some() {
             // Without the caller's connection, all requests use the driver's.
-            let _ = self.spawn_connection(ConnKind::Caller, true).await;
+            let opened = self.spawn_connection(ConnKind::Caller, true);
+
+            // It needs a lookup of its own, and waiting for a second slow one is not worth it.
+            let was_fast = self.links.locked().handshake_duration < IO_TIMEOUT;
+            if was_fast {
+                let _ = opened.await;
+            }
         }
 
         if let Address::Sentinel(sentinels) = &self.target.address {
@@ -244,7 +250,12 @@ impl Node {
             Some(link) if !link.connection.is_closed() => Ok(Arc::clone(&link.connection)),
             link => Err(links.error.clone().unwrap_or_else(|| {
                 let reason = link.and_then(|link| link.connection.close_reason());
-                Error::unavailable(reason.unwrap_or("there is currently no connection"))
+                let error =
+                    Error::unavailable(reason.unwrap_or("there is currently no connection"));
+                match crate::runtime::slow_lookup() {
+                    Some(lookup) => error.with_hint(&lookup),
+                    None => error,
+                }
             })),
         }
     }

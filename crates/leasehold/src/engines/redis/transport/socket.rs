@@ -2,6 +2,7 @@
 
 use super::config::{Address, Target};
 use crate::net::dial;
+use crate::runtime::Runtime;
 use crate::runtime::system::{LocalStream, connect_local};
 use std::io;
 use std::net::SocketAddr;
@@ -37,7 +38,10 @@ type ConnectFuture = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + 
 pub(crate) type Connector = Arc<dyn Fn() -> ConnectFuture + Send + Sync>;
 
 /// Resolves the target's host. Returns a single `None` if the target has no host.
-pub(crate) async fn resolve(target: &Target) -> io::Result<Vec<Option<SocketAddr>>> {
+pub(crate) async fn resolve(
+    runtime: &Runtime,
+    target: &Target,
+) -> io::Result<Vec<Option<SocketAddr>>> {
     let (host, port) = match &target.address {
         #[cfg(feature = "_simulation")]
         _ if crate::runtime::hooks::current().is_some() => return Ok(vec![None]),
@@ -47,7 +51,7 @@ pub(crate) async fn resolve(target: &Target) -> io::Result<Vec<Option<SocketAddr
         _ => return Ok(vec![None]),
     };
 
-    Ok(dial::resolve(host, port)
+    Ok(dial::resolve(runtime, host, port)
         .await?
         .into_iter()
         .map(Some)
