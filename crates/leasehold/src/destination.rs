@@ -314,10 +314,7 @@ mod tests {
             Ok("a:2181, b:2181 /kafka/leasehold"),
         ),
         ("zk://a,b/mesos", Ok("a:2181, b:2181 /mesos/leasehold")),
-        (
-            "zk://a?sessionTimeout=9",
-            Err("the option \"sessionTimeout\""),
-        ),
+        ("zk://a?sessionTimeout=9", Ok("a:2181 /leasehold")),
         ("zookeeper://a/apps//web", Err("without //")),
         // What consoles show beside the URL.
         ("psql 'postgresql://app:pw@h/app'", Err("is a command")),

@@ -13,6 +13,9 @@ pub fn doctor(args: Doctor) -> Result<Code, Fault> {
     let options = args.store.to_options();
     let store = Store::choose_any(&options)?;
     warn_of_ignored_agent(&options);
+    if !options.quiet {
+        store.warn_of_dropped_parts();
+    }
 
     let report = match run_checks(&store, false) {
         Ok(checks) => Report::new(&store, checks),

@@ -211,6 +211,20 @@ impl Store {
         [self.warnings.clone(), warnings].concat()
     }
 
+    /// Prints the warnings about the parts of the URLs that were dropped, which no check can see.
+    pub fn warn_of_dropped_parts(&self) {
+        let cleaned = [&self.url].into_iter().chain(&self.fallback);
+        let remaining: Vec<String> = cleaned.flat_map(|url| url_warnings(url)).collect();
+
+        for warning in self
+            .warnings
+            .iter()
+            .filter(|warning| !remaining.contains(warning))
+        {
+            self.warn_once(warning);
+        }
+    }
+
     /// Prints a warning about the store, unless this process has printed it before.
     pub fn warn_once(&self, warning: &str) {
         static PRINTED: Mutex<Vec<String>> = Mutex::new(Vec::new());

@@ -429,7 +429,7 @@ fn each_failure_has_its_exit_code() {
     assert_eq!(code_at("redis://127.0.0.1:1", &run), 69);
     assert_eq!(code_at("redis://127.0.0.1:1", &["inspect", "a"]), 69);
     assert_eq!(code_at(&format!("{good_url}/99"), &run), 64);
-    assert_eq!(code_at(&format!("{good_url}?nope=1"), &run), 64);
+    assert_eq!(code_at(&format!("{good_url}?prefx=1"), &run), 64);
     assert_eq!(code_at("nope://x", &run), 64);
 
     code_at(&good_url, &["acquire", "a", "--ttl", "1m"]);
@@ -450,7 +450,7 @@ fn password_is_never_printed() {
         format!("redis://u:hunter2@127.0.0.1:{port}"),
         format!("redis://:hunter2@127.0.0.1:{port}/0?prefix=x:"),
         "redis://u:hunter2@127.0.0.1:1".into(),
-        format!("redis://u:hunter2@127.0.0.1:{port}?nope=1"),
+        format!("redis://u:hunter2@127.0.0.1:{port}?prefx=1"),
         format!("redis://u:hunter2@127.0.0.1:{port}/x"),
         // Characters that would terminate the host part outside of a password.
         format!("redis://u:7/hunter2@127.0.0.1:{port}"),
@@ -461,7 +461,7 @@ fn password_is_never_printed() {
         format!("rediss://u:hunter2@127.0.0.1:{port}"),
         format!("rediss://u:hunter2@127.0.0.1:{port}?ca=/nowhere"),
         format!("{socket}?user=u&password=hunter2"),
-        format!("{socket}?user=u&password=hunter2&nope=1"),
+        format!("{socket}?user=u&password=hunter2&prefx=1"),
         format!("{socket}?user=u&password=hunter2&password=hunter2"),
         format!("redis+unix://u:hunter2@{}/none.sock", root.display()),
         "nope://u:hunter2@h".into(),

@@ -279,6 +279,21 @@ fn rejected_password_hints_at_trailing_comment() {
 }
 
 #[test]
+fn unknown_option_warns_once_and_hides_its_value() {
+    let dir = TestDir::new();
+    let server = Server::start(&dir, &[]);
+    let url = &format!("{}?lazy=hunter2", server.url());
+
+    for args in [&["run", "a", "--", "true"][..], &["list"], &["doctor"]] {
+        let output = Cli { dir: &dir, url }.leasehold(args);
+
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(text.matches("\"lazy\"").count(), 1, "{args:?}: {text}");
+        assert!(!text.contains("hunter2"), "{text}");
+    }
+}
+
+#[test]
 fn run_reports_waiting_for_replica() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);

@@ -16,6 +16,7 @@ use super::opt_out::{
 };
 use super::parse::{LOGIN_OPTIONS, Url, is_same_option};
 use super::redact::with_options;
+use super::unknown_options::strip_unknown_options;
 use crate::error::Error;
 
 const MAX_URL_LEN: usize = 65_536;
@@ -30,8 +31,9 @@ const MAX_URL_LEN: usize = 65_536;
 ///
 /// It accepts the URLs of other clients. `valkey://`, `zk://` and `k8s://` become `redis://`,
 /// `zookeeper://` and `kubernetes://`. The driver in `postgresql+asyncpg://` is dropped, as are
-/// pool and timeout options such as `connection_limit`. A password may contain `@` and `/`. JDBC
-/// URLs, libpq's `host=… dbname=…` and Go's `USER:PASSWORD@tcp(HOST)/DATABASE` are converted.
+/// pool and timeout options such as `connection_limit`, and unknown options whose names suggest
+/// neither an address, TLS nor a login. A password may contain `@` and `/`. JDBC URLs, libpq's
+/// `host=… dbname=…` and Go's `USER:PASSWORD@tcp(HOST)/DATABASE` are converted.
 ///
 /// # Errors
 /// [`ErrorKind::Config`](crate::ErrorKind::Config) for a URL in quotes, which a shell removes but
@@ -114,7 +116,7 @@ fn normalize(url: &str, warnings: &mut Vec<String>) -> Result<String, Error> {
     // These checks read the password options, which `normalize_login` may move.
     reject_split_password(&url)?;
     reject_misplaced_password(&url)?;
-    Ok(normalize_login(&url))
+    Ok(normalize_login(&strip_unknown_options(&url, warnings)))
 }
 
 /// Rejects a password that would be mistaken for a host, database or unknown option, and shown.

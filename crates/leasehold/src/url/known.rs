@@ -1,31 +1,61 @@
 //! The names of the options that a URL may have.
 
-use super::opt_out::is_verify_option;
+use super::opt_out::{TLS_MODE_OPTIONS, is_verify_option};
 use super::parse::{LOGIN_OPTIONS, is_same_option};
+use super::scheme::Scheme;
 
 /// True if some store that takes a password reads or ignores an option of this name. Any other name
 /// after a password may be the rest of that password.
 pub(crate) fn is_known_option(name: &str) -> bool {
     let mut known = STORE_OPTIONS
         .iter()
+        .chain(POSTGRES_TUNING)
+        .chain(MYSQL_TUNING)
         .chain(FOREIGN_OPTIONS)
         .chain(&LOGIN_OPTIONS);
     known.any(|known| is_same_option(known, name)) || is_verify_option(name)
 }
 
-/// The options of the stores that take a password, and of MySQL's driver.
+/// Returns the options that this store reads, and those that would matter to any store.
+pub(super) fn options_of(scheme: Scheme) -> impl Iterator<Item = &'static str> {
+    let own: &[&str] = match scheme {
+        Scheme::Postgres => POSTGRES_TUNING,
+        Scheme::MySql => MYSQL_TUNING,
+        Scheme::Objects => &["account", "credentials", "endpoint", "profile", "region"],
+        Scheme::Kubernetes => &["context", "in_cluster", "kubeconfig", "lease_names"],
+        Scheme::Sqlite => &["fs"],
+        _ => &[],
+    };
+    let shared = STORE_OPTIONS
+        .iter()
+        .chain(&LOGIN_OPTIONS)
+        .chain(&TLS_MODE_OPTIONS);
+    own.iter().chain(shared).copied()
+}
+
+/// The options of the stores that take a password, except for those that only tune a connection.
 #[rustfmt::skip]
 const STORE_OPTIONS: &[&str] = &[
-    "abs_conn_ttl", "abs_conn_ttl_jitter", "access_lease_ms", "application_name", "built_in_roots",
-    "ca", "cert", "channel_binding", "compression", "conn_ttl", "db", "dbname",
-    "enable_cleartext_plugin", "first_store", "host", "hostaddr", "inactive_connection_ttl",
-    "keepalives", "keepalives_idle", "keepalives_interval", "keepalives_retries", "key",
-    "load_balance_hosts", "lock_schema", "max_allowed_packet", "max_ttl", "options", "passfile",
-    "pool_max", "pool_min", "port", "prefer_socket", "prefix", "readOnly", "require_ssl",
-    "reset_connection", "schema", "secure_auth", "socket", "ssl-ca", "ssl_ca_certs", "sslcert",
-    "ssl_certfile", "sslkey", "ssl_keyfile", "sslnegotiation", "sslrootcert", "stmt_cache_size",
-    "target_session_attrs", "tcp_nodelay", "tcp_user_timeout", "ttl_check_interval", "unix_socket",
-    "verify_ca", "verify_identity", "wait_timeout",
+    "access_lease_ms", "built_in_roots", "ca", "cert", "channel_binding", "db", "dbname",
+    "enable_cleartext_plugin", "first_store", "host", "hostaddr", "key", "load_balance_hosts",
+    "lock_schema", "max_ttl", "passfile", "port", "prefer_socket", "prefix", "readOnly",
+    "require_ssl", "schema", "secure_auth", "socket", "ssl-ca", "ssl_ca_certs", "sslcert",
+    "ssl_certfile", "sslkey", "ssl_keyfile", "sslnegotiation", "sslrootcert", "unix_socket",
+    "verify_ca", "verify_identity",
+];
+
+#[rustfmt::skip]
+const POSTGRES_TUNING: &[&str] = &[
+    "application_name", "connect_timeout", "keepalives", "keepalives_idle", "keepalives_interval",
+    "keepalives_retries", "options", "target_session_attrs", "tcp_user_timeout",
+];
+
+/// These belong to MySQL's driver.
+#[rustfmt::skip]
+const MYSQL_TUNING: &[&str] = &[
+    "abs_conn_ttl", "abs_conn_ttl_jitter", "compression", "conn_ttl", "inactive_connection_ttl",
+    "max_allowed_packet", "pool_max", "pool_min", "reset_connection", "stmt_cache_size",
+    "tcp_nodelay", "ttl_check_interval", "wait_timeout",
 ];
 
 /// The pool, timeout and encoding options of other clients. They select neither the server nor its

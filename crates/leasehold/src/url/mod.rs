@@ -14,6 +14,7 @@ mod parse;
 mod redact;
 mod scheme;
 pub(crate) mod settings;
+mod unknown_options;
 
 pub use clean::{clean_url, url_warnings};
 pub(crate) use comment::with_comment_hint;

@@ -286,7 +286,7 @@ mod tests {
     #[test]
     fn known_options_are_separated_from_unknown() {
         let url = StoreUrl::parse(
-            "postgres://u:p@h1,h2/db?schema=a%20b&nope=3&ca=x",
+            "postgres://u:p@h1,h2/db?schema=a%20b&shema=3&ca=x",
             &["schema", "ca", "key"],
         )
         .unwrap();
@@ -303,7 +303,7 @@ mod tests {
         let message = unknown_option(&url.unknown[0], "schema").to_string();
         assert_eq!(
             message,
-            "the option \"nope\" of the URL is unknown; valid ones are schema"
+            "the option \"shema\" of the URL is unknown; valid ones are schema"
         );
         assert!(StoreUrl::parse("postgres://h?ca=1&ca=2", &["ca"]).is_err());
     }

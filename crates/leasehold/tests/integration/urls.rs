@@ -34,6 +34,7 @@ async fn redis_url_forms_reach_same_lock() {
         "valkey://127.0.0.1:PORT/2",
         "redis://127.0.0.1:PORT?db=2&protocol=3&decode_responses=True",
         "redis://localhost:PORT/2?family=4&connectTimeout=500",
+        "redis://127.0.0.1:PORT/2?read_write_timeout=2",
         "REDIS://localhost:PORT?DB=2&max_idle_conns=5",
         "redis://127.0.0.1:PORT/2?username=app&password=p@ss",
     ];
@@ -65,6 +66,7 @@ async fn postgres_url_forms_reach_same_lock() {
         "postgis://postgres@127.0.0.1:PORT/postgres/?ssl=false&SSLMode=Disable",
         "jdbc:postgresql://127.0.0.1:PORT/postgres?user=app&password=p%2Fw%3Frd&currentSchema=x",
         "host=127.0.0.1 port=PORT dbname=postgres user=app password='p/w?rd' sslmode=disable",
+        "postgres://postgres@127.0.0.1:PORT/postgres?uselibpqcompat=true&search_path=public",
         &passfile_url,
     ];
 
@@ -84,6 +86,7 @@ async fn mysql_url_forms_reach_same_lock() {
         "mariadb://root@localhost:PORT/app?ssl-mode=DISABLED",
         "mysql://root@localhost:PORT/app?client_found_rows=true&tls=false&loc=Local",
         "jdbc:mysql://127.0.0.1:PORT/app?user=app&password=p/w?rd&useSSL=false",
+        "mysql://root@127.0.0.1:PORT/app?supportBigNumbers=true",
         "app:p/w?rd@tcp(127.0.0.1:PORT)/app?parseTime=true",
     ];
     assert_same_lock(server.port(), &urls).await;
@@ -96,6 +99,7 @@ async fn etcd_url_forms_reach_same_lock() {
     let urls = [
         "etcd://127.0.0.1:PORT",
         "etcd://127.0.0.1:PORT,localhost:PORT/",
+        "etcd://127.0.0.1:PORT?auto_sync_interval=5",
         "ETCD://localhost:PORT?dial_timeout=5",
     ];
     assert_same_lock(server.port(), &urls).await;
@@ -107,6 +111,7 @@ async fn zookeeper_url_forms_reach_same_lock() {
     let server = leasehold_testkit::zookeeper::ZookeeperServer::start();
     let urls = [
         "zookeeper://127.0.0.1:PORT/apps/web",
+        "zookeeper://127.0.0.1:PORT/apps/web?sessionTimeout=9",
         "zk://127.0.0.1:PORT,localhost:PORT/apps/web/",
     ];
     assert_same_lock(server.port(), &urls).await;

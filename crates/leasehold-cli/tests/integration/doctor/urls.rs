@@ -123,7 +123,7 @@ fn wrong_password_exits_77_and_is_never_printed() {
     for (url, expected) in [
         ("nope://u:hunter2@h", 64),
         ("redis://u:hunter2@127.0.0.1:1", 69),
-        ("redis://u:hunter2@h?x=1", 64),
+        ("redis://u:hunter2@h?prefx=1", 64),
     ] {
         let output = doctor_at(&env.dir, url, &[]);
         assert_eq!(code(&output), expected, "{output:?}");

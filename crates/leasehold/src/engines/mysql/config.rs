@@ -299,7 +299,7 @@ mod tests {
         for (url, expected) in [
             ("mysql://u:hunter2@h", "names no database"),
             ("mysql://u:hunter2@a,b/db", "only the primary"),
-            ("mysql://u:hunter2@h/db?nope=hunter2", "\"nope\""),
+            ("mysql://u:hunter2@h/db?database=hunter2", "\"database\""),
             (
                 "mysql://u:hunter2@h/db?stmt_cache_size=hunter2@h",
                 "stmt_cache_size",

@@ -500,7 +500,7 @@ mod tests {
             "postgres://u:hunter2@h:x/db",
             "postgres://u:hunter2@h/db?sslmode=maybe",
             "postgres://u:hunter2@h/?schema=A",
-            "postgres://u:hunter2@h/?nope=1",
+            "postgres://u:hunter2@h/?shema=1",
             "postgres://u:hunter2",
         ] {
             let error = Target::parse(url).err().unwrap();
