@@ -125,12 +125,11 @@ pub(super) fn parse_url(url: &str) -> Result<Address, Error> {
 }
 
 impl Address {
-    fn namespace_or(&self, default: &str) -> String {
+    fn namespace_or(&self, default: Option<&str>) -> Option<String> {
         if self.namespace.is_empty() {
-            default.to_owned()
-        } else {
-            self.namespace.clone()
+            return default.map(str::to_owned);
         }
+        Some(self.namespace.clone())
     }
 }
 
@@ -273,6 +272,7 @@ fn kubectl_mismatch(pod: &Cluster, address: &Address, files: &[PathBuf]) -> Opti
     let context = kubeconfig.context(None).ok()?;
     let server = context.cluster.server();
     let namespace = address.namespace_or(context.namespace);
+    let namespace = namespace.as_deref().unwrap_or("unknown");
 
     let url = Url::parse(&server).ok()?;
     let is_same_server = Url::parse(&pod.server).is_ok_and(|pod_url| pod_url == url)
@@ -325,7 +325,11 @@ fn from_context(address: &Address, context: &ContextEntries<'_>) -> Result<Clust
     let verifier = tls::build_verifier(roots, verify, name.clone())?;
 
     let mut cluster = Cluster::new(server, verifier, context.credentials()?)?;
-    cluster.namespace = address.namespace_or(namespace);
+    cluster.namespace = address.namespace_or(namespace).ok_or_else(|| {
+        Error::config(
+            "the namespace in the kubeconfig is not a string, or comes from a merge key (<<): write kubernetes://NAMESPACE; releases up to 0.9.0 keep this host's locks in kubernetes://default",
+        )
+    })?;
     cluster.headers = context.impersonation_headers()?;
     cluster.route.proxy = entry.get_str("proxy-url").map(parse_proxy).transpose()?;
 
@@ -414,6 +418,54 @@ users:
             find("kubernetes:?context=anywhere").unwrap().namespace,
             "default"
         );
+    }
+
+    fn namespace_with(url: &str, fields: &str) -> Result<String, Error> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = KUBECONFIG.replace("namespace: apps", fields);
+        fs::write(&file, format!("shared: &shared {{namespace: jobs}}{text}")).unwrap();
+        let address = Address {
+            kubeconfig: Some(file.path().display().to_string()),
+            ..parse_url(url)?
+        };
+        Ok(Cluster::find(&address)?.namespace)
+    }
+
+    #[test]
+    fn merged_or_numeric_namespace_must_be_in_the_url() {
+        for fields in [
+            "<<: *shared",
+            "<<: [{user: me}, *shared]",
+            "<<: {<<: *shared}",
+            "namespace: 2024",
+            "namespace: 1e3",
+            "namespace: true",
+        ] {
+            let message = namespace_with("kubernetes:", fields)
+                .unwrap_err()
+                .to_string();
+
+            assert!(message.contains("kubernetes://NAMESPACE"), "{message}");
+            assert_eq!(namespace_with("kubernetes://a", fields).unwrap(), "a");
+        }
+    }
+
+    #[test]
+    fn unambiguous_namespace_is_accepted() {
+        for (fields, namespace) in [
+            ("namespace: '2024'", "2024"),
+            ("namespace: 2024-jobs", "2024-jobs"),
+            ("namespace: null", "default"),
+            ("<<: *shared, namespace: own", "own"),
+            ("<<: {namespace: default}", "default"),
+            ("<<: {extensions: []}", "default"),
+        ] {
+            assert_eq!(
+                namespace_with("kubernetes:", fields).unwrap(),
+                namespace,
+                "{fields}"
+            );
+        }
     }
 
     #[test]

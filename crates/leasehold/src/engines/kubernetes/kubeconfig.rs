@@ -23,7 +23,8 @@ pub(super) struct Entry<'a> {
 
 /// The namespace, cluster and user of one context.
 pub(super) struct ContextEntries<'a> {
-    pub(super) namespace: &'a str,
+    /// `None` if it has a form that is not read.
+    pub(super) namespace: Option<&'a str>,
     pub(super) cluster: Entry<'a>,
     pub(super) user: Entry<'a>,
 }
@@ -70,7 +71,7 @@ impl Kubeconfig {
         };
 
         Ok(ContextEntries {
-            namespace: context.get_str("namespace").unwrap_or("default"),
+            namespace: context.namespace(),
             cluster,
             user,
         })
@@ -94,6 +95,18 @@ impl<'a> Entry<'a> {
     /// Returns a string field. As in kubectl, an empty one counts as absent.
     pub(super) fn get_str(self, name: &'a str) -> Option<&'a str> {
         self.fields[name].as_str().filter(|text| !text.is_empty())
+    }
+
+    /// Returns a context's namespace, or `None` if it is no string or comes from a merge key. Earlier
+    /// releases use `default` then, so following it would move the locks during an upgrade.
+    fn namespace(self) -> Option<&'a str> {
+        let is_merged = self.fields["namespace"].is_badvalue();
+        match find_merged(self.fields, "namespace") {
+            None | Some(Yaml::Null) => Some("default"),
+            Some(Yaml::String(name)) if name.is_empty() || name == "default" => Some("default"),
+            Some(Yaml::String(name)) if !is_merged => Some(name),
+            Some(_) => None,
+        }
     }
 
     /// Returns a cluster's URL, without a trailing slash.
@@ -265,6 +278,19 @@ impl ContextEntries<'_> {
         info["config"] = exec.map_or(Value::Null, |exec| to_json(&exec["extension"]));
 
         Ok(info)
+    }
+}
+
+/// Returns a field of a mapping, or else of the first one that it merges with `<<` and that has it.
+fn find_merged<'a>(mapping: &'a Yaml, name: &'a str) -> Option<&'a Yaml> {
+    if !mapping[name].is_badvalue() {
+        return Some(&mapping[name]);
+    }
+
+    match &mapping["<<"] {
+        Yaml::Array(merged) => merged.iter().find_map(|merged| find_merged(merged, name)),
+        merged @ Yaml::Hash(_) => find_merged(merged, name),
+        _ => None,
     }
 }
 
