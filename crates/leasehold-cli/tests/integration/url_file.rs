@@ -145,3 +145,19 @@ fn comment_after_url_is_rejected() {
         "{output:?}"
     );
 }
+
+#[test]
+fn password_without_colon_gets_the_working_form() {
+    let dir = TestDir::new();
+    let server = RedisServer::start();
+    server.query::<()>(&["CONFIG", "SET", "requirepass", "hunter2"]);
+    let url = format!("redis://hunter2@127.0.0.1:{}", server.port());
+    std::fs::write(dir.path("url"), &url).unwrap();
+
+    for source in [["--url", &url], ["--url-file", "url"]] {
+        let message = err(&dir.output(&["list", source[0], source[1]]));
+
+        assert!(message.contains("redis://:PASSWORD@HOST"), "{message}");
+        assert!(!message.contains("hunter2"), "{message}");
+    }
+}

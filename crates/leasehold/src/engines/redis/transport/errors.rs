@@ -142,6 +142,17 @@ impl CommandError {
                 target.redacted_url.as_deref(),
             )
             .with_server(&addr),
+            // `redis-cli` reads `redis://PASSWORD@HOST` as a password, and other clients as a user.
+            // Released Python clients look for the words "the URL has none".
+            error
+                if error.has_code("NOAUTH")
+                    && target.user.is_some()
+                    && target.password.is_none() =>
+            {
+                Error::permission(format!(
+                    "{addr} asks for a password, and the URL has none after its user name; a password alone is written redis://:PASSWORD@HOST"
+                ))
+            }
             error => error.translate(&target.space).with_server(&addr),
         }
     }
