@@ -30,7 +30,7 @@ import org.junit.jupiter.params.provider.MethodSource;
 @Tag("long")
 @Timeout(1800)
 class ProjectsTest {
-  private static final String LAST_RELEASE = "23ce09a3"; // 0.8.0
+  private static final String LAST_RELEASE = "b38af8c6"; // 0.9.0
   private static final String JAPICMP = "com.github.siom79.japicmp:japicmp:0.23.1";
   private static final int REQUESTS = 20_000;
   private static final int BROWSERS = 16;
