@@ -53,4 +53,4 @@ def scores(outcomes: Round) -> dict[str, float]:
 
 
 def _failure_limit(old_failures: int, calls: int) -> float:
-    return 3 * old_failures + max(5, calls / 100)
+    return 2 * old_failures + max(5, calls / 100)

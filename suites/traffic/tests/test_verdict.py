@@ -69,6 +69,16 @@ def test_errors_fail_unless_the_last_release_has_them() -> None:
     assert failures([outcomes]) == []
 
 
+def test_errors_may_at_most_double() -> None:
+    outcomes = round_of()
+    outcomes[OLD].errors["unavailable"] = 100
+
+    outcomes[NEW].errors["unavailable"] = 200
+    assert failures([outcomes]) == []
+    outcomes[NEW].errors["unavailable"] = 250
+    assert failures([outcomes]) == ["too many errors"]
+
+
 def test_job_timeouts_fail_unless_the_last_release_has_them() -> None:
     outcomes = round_of()
 
