@@ -289,9 +289,11 @@ fn batch_result(statement: &Statement, row: Option<&(u8, Stored)>) -> Option<Wri
         (b'a', _) => Some(Write::Appended(stored)),
         (b'c', _) | (_, StatementKind::Load) => Some(Write::Conflict(stored)),
 
-        // A skipped swap whose version is outdated would fail anyway, so it need not wait for its
-        // row.
+        // These would fail anyway, so they need not wait for their rows.
         (_, StatementKind::Swap) if stored.version != statement.version => {
+            Some(Write::Conflict(stored))
+        }
+        _ if statement.needs_free_lock() && !stored.text.is_empty() => {
             Some(Write::Conflict(stored))
         }
         _ => None,

@@ -7,6 +7,7 @@
 -- Only the insert can wait, for another client's commit. It runs first and in name order, so batches cannot deadlock.
 -- The update draws each version while it holds the row lock, so that a smaller token is never granted after a larger one.
 -- It misses a row that has changed since the statement began; that row's outcome is s(een).
+-- So is that of an outdated swap or a non-blocking claim for a busy lock, which must not keep a row locked during others' commit.
 WITH request AS (
   SELECT * FROM unnest({first}, $2, $3, $4, $5, $6) AS r(name, version, time_base, body, valid_for, place)
   WHERE version IS NOT NULL
@@ -23,7 +24,10 @@ WITH request AS (
     WHEN l.body = '' THEN 'd'
     WHEN r.place <> '' AND split_part(l.body, ' ', 1) = split_part(r.body, ' ', 1) THEN 'a'
     ELSE 'c' END::"char" AS outcome
-  FROM request AS r, LATERAL (SELECT ctid AS address, * FROM {schema}.lock WHERE name = r.name FOR UPDATE SKIP LOCKED) AS l
+  FROM request AS r, LATERAL (
+    SELECT ctid AS address, * FROM {schema}.lock
+    WHERE name = r.name AND CASE WHEN r.version <> 0 THEN version = r.version ELSE body = '' OR r.place <> '' OR r.body = '' END
+    FOR UPDATE SKIP LOCKED) AS l
 ), updated AS (
   UPDATE {schema}.lock AS l SET
     version = nextval('{schema}.version'),
@@ -41,7 +45,8 @@ WITH request AS (
       FROM unnest($7, $8, $9, $10) AS n(name, channel, message, token) WHERE n.name = updated.name AND {may_notify}) ELSE 0 END, name
     FROM updated
   UNION ALL
-  SELECT outcome, version, time_base, now, body, coalesce(token_base, version), name FROM locked WHERE outcome = 'c'
+  SELECT outcome, version, time_base, now, body, coalesce(token_base, version), name FROM locked
+    WHERE outcome = 'c' AND (SELECT CASE WHEN EXISTS (SELECT FROM inserted) OR EXISTS (SELECT FROM updated) THEN true ELSE {skip_flush} END)
 )
 SELECT outcome, version, time_base, now, CASE WHEN octet_length(body) <= 65536 / cardinality($1) THEN body END, token_base, name FROM (
   SELECT * FROM executed

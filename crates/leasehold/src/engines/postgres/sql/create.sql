@@ -8,6 +8,7 @@ ON CONFLICT (name) DO UPDATE SET
   time_base = CASE WHEN l.body = '' THEN {now} ELSE l.time_base END,
   token_base = CASE WHEN l.body = '' THEN NULL ELSE coalesce(l.token_base, l.version) END,
   body = CASE WHEN l.body = '' THEN $2 ELSE l.body || '+' || ({now} - l.time_base) || ' ' || $3 END
-WHERE l.body = '' OR ($3 <> '' AND split_part(l.body, ' ', 1) = split_part($2, ' ', 1))
+WHERE CASE WHEN l.body = '' OR ($3 <> '' AND split_part(l.body, ' ', 1) = split_part($2, ' ', 1)) THEN true
+  ELSE NOT {skip_flush} END
 RETURNING l.body = $2, l.version, l.time_base, {now}, CASE WHEN l.body = $2 THEN '' ELSE l.body END,
   coalesce(l.token_base, l.version)

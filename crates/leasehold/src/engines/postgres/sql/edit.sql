@@ -77,4 +77,4 @@ WITH put AS (
   RETURNING token_base IS NOT NULL OR $2 <> '', {row})
 SELECT * FROM put
 UNION ALL
-SELECT false, {row} FROM {schema}.lock WHERE name = $1 AND NOT EXISTS (SELECT FROM put)
+SELECT false, {row} FROM {schema}.lock WHERE name = $1 AND (SELECT {skip_flush} WHERE NOT EXISTS (SELECT FROM put))

@@ -29,6 +29,14 @@ const FIRST_WITH_SETTINGS: &str = "(SELECT $1 FROM set_config('lock_timeout', '1
 const AWAIT_TURN: &str =
     "pg_advisory_xact_lock(hashtextextended('{schema} ' || {first}, 0)) IS NOT NULL";
 
+/// A condition that is always true, and lets the transaction commit without waiting for the disk or
+/// a standby. A statement may evaluate it only once it is certain to change no record.
+///
+/// A rejected write has still locked its row, so the server would flush its commit. Until then it
+/// would keep its turn, and a crowd of rejected writes would starve the holder's renewal. In return,
+/// a rejection proves nothing about what a standby has: each grant and renewal is a write.
+const SKIP_FLUSH: &str = "(set_config('synchronous_commit', 'off', true) IS NOT NULL)";
+
 /// With a synchronous standby, no waiter is told to extend its entry. A commit whose wait for the
 /// standby is cancelled still notifies, so the waiter must confirm its grant with a renewal.
 const MAY_NOTIFY: &str =
@@ -134,6 +142,7 @@ impl Sql {
             let text = text
                 .replace("{row}", ROW)
                 .replace("{may_notify}", MAY_NOTIFY)
+                .replace("{skip_flush}", SKIP_FLUSH)
                 .replace("{await_turn}", AWAIT_TURN);
             text.replace("{now}", NOW).replace("{schema}", schema)
         };

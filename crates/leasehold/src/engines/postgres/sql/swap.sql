@@ -11,4 +11,4 @@ SELECT true, version, 0::int8, 0::int8, ''::text, version + 0 * (
     FROM unnest($6::text[], $7::text[], $8::int8[]) AS n(channel, message, token) WHERE {may_notify})
   FROM put
 UNION ALL
-SELECT false, {row} FROM {schema}.lock WHERE name = $1 AND NOT EXISTS (SELECT FROM put)
+SELECT false, {row} FROM {schema}.lock WHERE name = $1 AND (SELECT {skip_flush} WHERE NOT EXISTS (SELECT FROM put))

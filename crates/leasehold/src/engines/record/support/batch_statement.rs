@@ -78,6 +78,13 @@ impl Statement {
         self.kind != StatementKind::Load
     }
 
+    /// True for a create that can only take a free lock. One with an empty text is not: it must wait
+    /// for the writes in progress.
+    #[cfg(feature = "postgres")]
+    pub(crate) fn needs_free_lock(&self) -> bool {
+        self.kind == StatementKind::Create && self.entry.is_empty() && !self.text.is_empty()
+    }
+
     pub(crate) fn time_base_micros(&self) -> Option<u64> {
         self.time_base.map(|instant| instant.as_nanos() / 1000)
     }
