@@ -1,4 +1,4 @@
-//! A running client adapts its window to a store that has become slower or faster.
+//! A running client adapts to a store that has become slower or faster.
 
 use crate::support::{MS, SECOND};
 use leasehold_sim::{
@@ -74,4 +74,41 @@ fn window_follows_the_latency_with_a_short_ttl() {
 #[test]
 fn window_follows_the_latency_of_a_database() {
     assert_adapts(StoreKind::Database, MS * 400, SECOND * 30);
+}
+
+/// Counts the grants of a mutex that 30 clients overload, after they have used it at `earlier`.
+fn grants_of_an_overloaded_mutex(earlier: Duration) -> usize {
+    let mut scenario = Scenario {
+        latency_change: Some(LatencyChange {
+            at: CHANGE,
+            round_trip: MS * 20,
+        }),
+        ..Scenario::new(StoreKind::Redis, earlier)
+    };
+    for client in 0..30 {
+        let warm_up = Job::new(LockKind::Mutex, MS * 100 * client, MS);
+        let round = |number| Job {
+            timeout: Some(MS * 300),
+            follows_previous: number > 0,
+            latest_start: CHANGE + SECOND * 10,
+            ..Job::new(LockKind::Mutex, CHANGE + MS * 7 * client, MS * 10)
+        };
+        scenario.add_host(
+            Host::default(),
+            [warm_up].into_iter().chain((0..50).map(round)),
+        );
+    }
+
+    let history = run_overloaded(&scenario);
+
+    assert_eq!(history.violations, []);
+    let grants = history.attempts.iter().filter_map(Attempt::granted);
+    grants.filter(|at| *at > CHANGE + SECOND * 2).count()
+}
+
+#[test]
+fn overloaded_mutex_forgets_a_faster_redis() {
+    let [slowed, steady] = [MS / 5, MS * 20].map(grants_of_an_overloaded_mutex);
+
+    assert!(slowed * 10 >= steady * 9, "{slowed} against {steady}");
 }

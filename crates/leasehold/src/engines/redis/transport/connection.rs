@@ -12,6 +12,7 @@ use super::batch::{Batch, Delivery, FirstClaim, PlainRelease, PlainRenewal};
 use super::counter_raises::CounterRaises;
 use super::features::ServerFeatures;
 use super::request_queue::{RequestQueue, Timing};
+use super::round_trip::MinRoundTrip;
 use super::socket::Socket;
 use crate::engine::changes::{NextChange, Subscribers};
 use crate::runtime::{Runtime, Unpoisoned};
@@ -93,7 +94,7 @@ struct Shared {
     shared_socket: bool,
     /// How late a reply may be before the connection counts as stalled.
     tolerance_us: AtomicU64,
-    min_round_trip_us: AtomicU64,
+    round_trip: Mutex<MinRoundTrip>,
     /// True if the server sent data that is not valid RESP.
     garbled: AtomicBool,
     run_id: OnceLock<String>,
@@ -136,11 +137,11 @@ impl Connection {
             reads: AtomicU64::new(0),
             last_reads: Mutex::new((0, watch.runtime.now())),
             counter_raises: CounterRaises::new(watch.runtime.now()),
+            round_trip: Mutex::new(MinRoundTrip::new(watch.runtime.now())),
             closed: CancellationToken::new(),
             watch,
             shared_socket,
             tolerance_us: AtomicU64::new(0),
-            min_round_trip_us: AtomicU64::new(u64::MAX),
             garbled: AtomicBool::new(false),
             run_id: OnceLock::new(),
             features: OnceLock::new(),
@@ -331,16 +332,14 @@ impl Connection {
         Duration::from_micros(self.0.tolerance_us.load(Ordering::Relaxed))
     }
 
-    /// The shortest round trip so far. That of the login alone is too long if the process was busy.
+    /// The shortest recent round trip.
     pub(crate) fn round_trip(&self) -> Duration {
-        Duration::from_micros(self.0.min_round_trip_us.load(Ordering::Relaxed))
+        self.0.round_trip.locked().value()
     }
 
     pub(crate) fn record_round_trip(&self, round_trip: Duration) {
-        let micros = u64::try_from(round_trip.as_micros()).unwrap_or(u64::MAX);
-        self.0
-            .min_round_trip_us
-            .fetch_min(micros, Ordering::Relaxed);
+        let now = self.0.watch.runtime.now();
+        self.0.round_trip.locked().add(round_trip, now);
     }
 
     /// Sets the tolerance to four times `round_trip`, for which the handshake times its login.

@@ -13,6 +13,7 @@ pub(super) mod features;
 pub(super) mod handshake;
 pub(super) mod node;
 mod request_queue;
+mod round_trip;
 pub(super) mod script;
 pub(super) mod sentinel;
 pub(super) mod servers;
