@@ -95,6 +95,8 @@ fn workers_in_a_loop_do_not_keep_the_others_outside() {
 #[test]
 fn long_queue_of_a_few_clients_keeps_its_order() {
     let mut scenario = Scenario::new(StoreKind::Database, MS * 20);
+    // A client's first claim takes three round trips, which must fit between two arrivals.
+    scenario.handshake_rtts = 0;
     scenario.add_host(
         Host::default(),
         [Job::new(LockKind::Permits(2), Duration::ZERO, SECOND * 15)],
