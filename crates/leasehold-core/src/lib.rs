@@ -22,6 +22,7 @@ extern crate std;
 pub mod access;
 mod claim;
 mod compat;
+pub mod hand_off;
 mod holder;
 mod lease;
 mod local_queue;

@@ -23,6 +23,9 @@ pub struct Scenario {
     pub commit_latency: Duration,
     /// True if the commits of one row take turns, and clients see only what is committed.
     pub isolates_commits: bool,
+    /// True if a rejected write that has locked its row takes such a turn too. PostgreSQL does that
+    /// unless the statement commits asynchronously.
+    pub flushes_rejections: bool,
     /// How long a server is busy with each request for locks. It serves one at a time.
     pub service_time: Duration,
     /// True if a database needs that time for each statement of a batch.
@@ -254,6 +257,7 @@ impl Scenario {
             latency_change: None,
             commit_latency: Duration::ZERO,
             isolates_commits: false,
+            flushes_rejections: false,
             service_time: Duration::ZERO,
             serves_statements_singly: false,
             is_polled: false,

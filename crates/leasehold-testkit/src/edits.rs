@@ -1,14 +1,10 @@
 //! Random edits of random records, and the comparison of a store's results with the core's.
-//!
-//! All times are whole hours, so that the time that a test takes changes no result.
 
+use crate::random::{HOUR, Random};
 use leasehold_core::table::{Edit, EditAction, LineEdit, Record, Tokens};
 use leasehold_core::{ClaimId, Instant, LeaseSpan, LeaseTerms, ReqNo};
 use std::collections::BTreeSet;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
-
-const HOUR: Duration = Duration::from_secs(3600);
 
 /// The client that sends the edits.
 pub const CLIENT: u64 = 1;
@@ -32,11 +28,7 @@ pub struct EditCase {
 
 /// Returns so many cases, from the seed in `LEASEHOLD_SEED`.
 pub fn cases(count: usize) -> impl Iterator<Item = EditCase> {
-    let seed = std::env::var("LEASEHOLD_SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok())
-        .unwrap_or(1);
-    let mut random = Random { seed, draws: 0 };
+    let mut random = Random::from_env();
     std::iter::repeat_with(move || random.case()).take(count)
 }
 
@@ -126,31 +118,7 @@ fn normalize(text: &str, write: u64) -> Vec<String> {
     lines
 }
 
-struct Random {
-    seed: u64,
-    draws: u64,
-}
-
 impl Random {
-    fn below(&mut self, bound: usize) -> usize {
-        self.draws += 1;
-        let mut hasher = DefaultHasher::new();
-        (self.seed, self.draws).hash(&mut hasher);
-        hasher.finish() as usize % bound
-    }
-
-    fn pick<T: Copy>(&mut self, values: &[T]) -> T {
-        values[self.below(values.len())]
-    }
-
-    fn is_rare(&mut self) -> bool {
-        self.below(25) == 0
-    }
-
-    fn micros(&mut self, hours: &[u32]) -> u128 {
-        (HOUR * self.pick(hours)).as_micros()
-    }
-
     fn case(&mut self) -> EditCase {
         let capacity = self.pick(&[2, 3, 5, 65536]);
         let mut text = self.record(capacity);

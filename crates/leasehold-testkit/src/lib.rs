@@ -13,12 +13,16 @@ pub mod edits;
 pub mod etcd;
 pub mod fake_bucket;
 pub mod galera;
+#[cfg(feature = "edits")]
+pub mod hand_offs;
 pub mod kubernetes;
 pub mod minio;
 pub mod mysql;
 pub mod postgres;
 pub mod process;
 pub mod proxy;
+#[cfg(feature = "edits")]
+mod random;
 pub mod redis;
 pub mod redis_service;
 pub mod rounds;

@@ -173,6 +173,35 @@ impl PostgresServer {
             .collect()
     }
 
+    /// Sets `synchronous_standby_names`. The server has no standby, so unless `name` is empty, each
+    /// synchronous commit then waits until [`PostgresServer::cancel_commits`].
+    pub fn set_synchronous_standby(&self, name: &str) {
+        self.query(&format!(
+            "ALTER SYSTEM SET synchronous_standby_names = '{name}'"
+        ));
+        self.query("SELECT pg_reload_conf()");
+
+        // The checkpointer applies the setting a moment after the reload, so a commit has to show it.
+        let commit = "SET statement_timeout = 0; SET synchronous_commit = on; SELECT pg_logical_emit_message(true, 'probe', '')";
+        wait_until("the setting has no effect", || {
+            std::thread::scope(|scope| {
+                let probe = scope.spawn(|| self.query(commit));
+                let mut has_waited = false;
+                while !probe.is_finished() {
+                    has_waited |= self.cancel_commits() > 0;
+                }
+                has_waited != name.is_empty()
+            })
+        });
+    }
+
+    /// Cancels the commits that wait for a standby, and returns their number.
+    pub fn cancel_commits(&self) -> usize {
+        let sql =
+            "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+        self.query(sql).len()
+    }
+
     /// Stops the server and all its connections immediately, as a crash would.
     pub fn crash(&self) {
         let process = self.process.as_ref().unwrap();

@@ -221,6 +221,9 @@ impl ClaimOutcome {
 pub enum ReleaseOutcome {
     /// The hold or the queue entry was released.
     Released,
+    /// A [hot](crate::release_hot) lock was released, and no waiter is left behind its new holder, if
+    /// it has one. So the client's next claim is next in line.
+    NextInLine,
     /// The claim is not known, and the lock is free.
     Absent,
     /// The claim is not known, and another claim holds the lock.
@@ -240,6 +243,7 @@ impl ReleaseOutcome {
             Reply::Int(1) => Some(ReleaseOutcome::Released),
             Reply::Int(2) => Some(ReleaseOutcome::Absent),
             Reply::Int(5) => Some(ReleaseOutcome::Again),
+            Reply::Int(6) => Some(ReleaseOutcome::NextInLine),
             Reply::List(items) => match items.as_slice() {
                 [Reply::Int(3), rest @ ..] => parse_lock_state(rest).map(ReleaseOutcome::Taken),
                 _ => None,

@@ -23,7 +23,8 @@
 //!
 //! - `keep` starts a cooldown.
 //! - `hot` also sends `next <claim>` to the waiter behind the new holder, which may then extend its
-//!   queue entry to a full TTL. Clients up to 0.5.0 ignore that message.
+//!   queue entry to a full TTL. Clients up to 0.5.0 ignore that message. If no waiter is left, the
+//!   reply says so.
 //! - `revoke` notifies the holder, which keeps the lock until it releases it or its lease expires.
 //! - `now` notifies the holder and force-releases the lock.
 //! - `quiet`, on Redlock, withdraws a vote without notifying the first waiter.

@@ -15,6 +15,7 @@ use leasehold::simulation::{NetworkRequest, NetworkResponse, Row, RowOutcome, St
 use leasehold::{ClaimId, Instant, ResourceName};
 use leasehold_core::LeaseSpan;
 use leasehold_core::access::AccessRecord;
+use leasehold_core::hand_off::HandOff;
 use leasehold_core::table::{Edit, Record, Tokens};
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -25,19 +26,24 @@ const TOKENS_PER_WRITE: u64 = 16;
 
 const PAGE_SIZE: usize = 256;
 
+/// How long a statement waits for its row, as the clients configure their connections.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+
 pub(super) struct Databases {
     by_url: BTreeMap<String, Database>,
     commit_latency: Duration,
     is_polled: bool,
     isolates_commits: bool,
+    flushes_rejections: bool,
     /// How long the last request waits for row locks and its commit.
     response_delay: Duration,
 }
 
 #[derive(Default)]
 struct Database {
-    /// True if it rejects each edit that involves a waiter, as MySQL does.
-    edits_only_holders: bool,
+    /// True if it acts as MySQL, and so rejects each edit that involves a waiter.
+    is_mysql: bool,
+    flushes_rejections: bool,
     rows: BTreeMap<String, Row>,
     /// When the last write of each row started. The row is locked until that write commits.
     written_at: BTreeMap<String, Duration>,
@@ -46,6 +52,8 @@ struct Database {
     pending: PendingCommits,
     /// Until when the current request waits for row locks.
     blocked_until: Duration,
+    /// True if the current request waits for a commit, even if it draws no version.
+    needs_commit: bool,
     version: u64,
     listeners: BTreeMap<u64, Subscriber>,
     writes: Writes,
@@ -58,6 +66,7 @@ impl Databases {
             commit_latency: scenario.commit_latency,
             is_polled: scenario.is_polled,
             isolates_commits: scenario.isolates_commits,
+            flushes_rejections: scenario.flushes_rejections,
             response_delay: Duration::ZERO,
         }
     }
@@ -73,7 +82,9 @@ impl Store for Databases {
 
     fn execute(&mut self, request: &NetworkRequest) -> NetworkResponse {
         let database = self.by_url.entry(request.target.clone()).or_default();
-        database.edits_only_holders = self.is_polled;
+        database.is_mysql = self.is_polled;
+        database.flushes_rejections = self.flushes_rejections;
+        database.needs_commit = false;
         let version = database.version;
         if self.isolates_commits {
             database.isolated_latency = self.commit_latency;
@@ -100,6 +111,7 @@ impl Store for Databases {
                 rows.take(PAGE_SIZE).map(|(_, row)| row.clone()).collect()
             }
             Statement::Remove { records } => {
+                database.needs_commit = true;
                 database
                     .rows
                     .retain(|name, row| !records.contains(&(name.clone(), row.version)));
@@ -109,7 +121,7 @@ impl Store for Databases {
         };
         // Each write advances the version. The response to a write waits for its commit.
         self.response_delay = database.blocked_until - now();
-        if database.version != version {
+        if database.version != version || database.needs_commit {
             self.response_delay += self.commit_latency;
         }
         rows.iter_mut().for_each(|row| row.now = now_us());
@@ -169,18 +181,42 @@ impl Store for Databases {
 impl Database {
     /// Executes a statement of a batch, which skips a row whose last write is still committing.
     fn execute_unless_locked(&mut self, statement: Statement, commit_latency: Duration) -> Row {
-        if let Statement::Create { name, .. } | Statement::Swap { name, .. } = &statement
-            && self
-                .written_at
-                .get(name)
-                .is_some_and(|began| now() < *began + commit_latency)
-        {
-            return Row {
-                outcome: RowOutcome::Skipped,
-                ..Row::default()
-            };
+        let (Statement::Create { name, .. } | Statement::Swap { name, .. }) = &statement else {
+            return self.execute(statement);
+        };
+
+        let written_at = self.written_at.get(name);
+        let is_locked = written_at.is_some_and(|began| now() < *began + commit_latency)
+            || now() < self.pending.unlocked_at(name);
+        if !is_locked {
+            return self.execute(statement);
         }
-        self.execute(statement)
+
+        // PostgreSQL needs no row lock to see that these fail.
+        let snapshot = self.snapshot(name);
+        let is_rejected = match &statement {
+            Statement::Swap { row, .. } => row.version != snapshot.version,
+            Statement::Create { text, place, .. } => {
+                place.is_empty() && !text.is_empty() && !snapshot.text.is_empty()
+            }
+            _ => false,
+        };
+        if is_rejected && !self.is_mysql {
+            return snapshot;
+        }
+        Row {
+            outcome: RowOutcome::Skipped,
+            ..Row::default()
+        }
+    }
+
+    /// Returns the row as a statement sees it without waiting.
+    fn snapshot(&self, name: &str) -> Row {
+        let committed = self.pending.snapshot(name);
+        Row {
+            outcome: RowOutcome::Unchanged,
+            ..committed.unwrap_or_else(|| self.rows.get(name).cloned().unwrap_or_default())
+        }
     }
 
     fn execute(&mut self, statement: Statement) -> Row {
@@ -191,16 +227,14 @@ impl Database {
         let (Statement::Create { name, .. }
         | Statement::Swap { name, .. }
         | Statement::Edit { name, .. }
+        | Statement::HandOff { name, .. }
         | Statement::Load { name }) = &statement
         else {
             panic!("{statement:?} is not a single-record statement");
         };
         let name = name.clone();
         let old_row = self.rows.get(&name).cloned().unwrap_or_default();
-        let snapshot = self
-            .pending
-            .snapshot(&name)
-            .unwrap_or_else(|| old_row.clone());
+        let snapshot = self.snapshot(&name);
 
         let locks_row = match &statement {
             Statement::Load { .. } => false,
@@ -208,23 +242,34 @@ impl Database {
             _ => true,
         };
         if locks_row {
-            self.blocked_until = self.blocked_until.max(self.pending.unlocked_at(&name));
+            let unlocked_at = self.pending.unlocked_at(&name);
+            if unlocked_at > now() + LOCK_TIMEOUT {
+                self.blocked_until = now() + LOCK_TIMEOUT;
+                return Row {
+                    outcome: RowOutcome::TimedOut,
+                    ..Row::default()
+                };
+            }
+            self.blocked_until = self.blocked_until.max(unlocked_at);
         }
 
         // An empty create only waits for the row's earlier writes, and the client then reads them.
-        let is_barrier = matches!(&statement, Statement::Create { text, .. } if text.is_empty());
+        let returns_latest_row = match &statement {
+            Statement::Create { text, .. } => text.is_empty(),
+            Statement::HandOff { .. } => true,
+            _ => false,
+        };
 
         let row = self.execute_on_latest_row(statement);
-        if row.outcome == RowOutcome::Unchanged {
-            if is_barrier {
-                return row;
-            }
-            return Row {
-                outcome: RowOutcome::Unchanged,
-                ..snapshot
-            };
+        let is_rejected = row.outcome == RowOutcome::Unchanged;
+        if !is_rejected || locks_row && self.flushes_rejections {
+            self.needs_commit = true;
+            self.pending.push(&name, old_row, self.isolated_latency);
         }
-        self.pending.push(&name, old_row, self.isolated_latency);
+
+        if is_rejected && !returns_latest_row {
+            return snapshot;
+        }
         row
     }
 
@@ -257,6 +302,15 @@ impl Database {
             Statement::Edit { name, edit } => {
                 let outcome = self.edit(&name, edit).unwrap_or_default();
                 (name, outcome)
+            }
+            Statement::HandOff {
+                name,
+                claim,
+                is_hot,
+            } => {
+                let claim = claim.parse().expect("the client sends a claim");
+                let outcome = self.hand_off(&name, HandOff { claim, is_hot });
+                (name, outcome.unwrap_or_default())
             }
             Statement::Load { name } => (name, RowOutcome::Unchanged),
             other => panic!("{other:?} is not a single-record statement"),
@@ -318,8 +372,7 @@ impl Database {
         };
         let [base, now] =
             [row.time_base?, now_us()].map(|micros| Instant::from_nanos(micros * 1000));
-        if self.edits_only_holders && !edit.needs_no_queue(&Record::read(&row.text, base, 1).ok()?)
-        {
+        if self.is_mysql && !edit.needs_no_queue(&Record::read(&row.text, base, 1).ok()?) {
             return None;
         }
 
@@ -340,6 +393,40 @@ impl Database {
             }
         }
         Some(RowOutcome::Appended)
+    }
+
+    /// `None` if it rejects the hand-off.
+    fn hand_off(&mut self, name: &str, hand_off: HandOff) -> Option<RowOutcome> {
+        let row = self.rows.get(name)?;
+        let [base, now] =
+            [row.time_base?, now_us()].map(|micros| Instant::from_nanos(micros * 1000));
+        let result = hand_off.apply(&row.text, base, now)?;
+
+        let time_base = if result.text.is_empty() {
+            None
+        } else {
+            row.time_base
+        };
+        self.writes.count(true);
+        self.replace(Row {
+            name: name.into(),
+            time_base,
+            text: result.text,
+            ..Row::default()
+        });
+
+        if let Some(grant) = result.grant
+            && let LeaseSpan::FromClaim(number) = grant.bound
+        {
+            let message = format!("g {} {} {}", grant.claim, number.0, self.version);
+            self.notify(grant.claim.client(), message);
+        }
+        match result.next_in_line {
+            Some(next) if next == hand_off.claim => return Some(RowOutcome::NextInLine),
+            Some(next) => self.notify(next.client(), format!("n {next} 0")),
+            None => {}
+        }
+        Some(RowOutcome::Replaced)
     }
 
     fn notify(&self, client: u64, message: String) {

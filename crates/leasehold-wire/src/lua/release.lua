@@ -1,14 +1,15 @@
 -- release.lua: removes a claim's hold or queue entry, and grants the lock to the next claim.
 -- KEYS    1 lock, 2 queue, 3 queue entries, 4 token counter
 -- ARGV    1 claim and "+", 2 channel prefix, 3 release mode (optional), 4 cooldown_ms
--- returns RELEASED, FREE, {HELD_BY_OTHER, left_ms, value} or CALL_AGAIN; the error NOPUBLISH if
---         the holder cannot be notified in mode "now"
+-- returns RELEASED, FREE, {HELD_BY_OTHER, left_ms, value}, CALL_AGAIN or NEXT_IN_LINE; the error
+--         NOPUBLISH if the holder cannot be notified in mode "now"
 -- O(1) usually, O(queue) to leave the queue.
 -- Runs after value.lua and queue.lua. The formats are explained in scripts.rs.
 local RELEASED = 1
 local FREE = 2 -- The claim is unknown, as with the next code.
 local HELD_BY_OTHER = 3
 local CALL_AGAIN = 5 -- The claim still holds the lock.
+local NEXT_IN_LINE = 6 -- A hot lock was released, and no waiter is left.
 
 local LOCK = KEYS[1]
 local call = redis.call
@@ -76,6 +77,8 @@ if held or not value then
   if next_in_line then
     local client = string.sub(next_in_line, 1, CLIENT_ID_LENGTH)
     redis.pcall('PUBLISH', channel_prefix .. client, 'next ' .. next_in_line)
+  elseif held and mode == 'hot' then
+    return NEXT_IN_LINE
   end
 end
 if held or waited then return RELEASED end

@@ -465,8 +465,10 @@ fn only_hot_release_notifies_the_waiter_behind_the_new_holder() {
     let notified = format!("{granted}, 'next {}'", waiters[1]);
 
     for (call, waiter_count, permission, expected) in [
-        (&hot, 0, "+publish", "1, free"),
-        (&hot, 1, "+publish", granted),
+        (&hot, 0, "+publish", "6, free"),
+        (&hot, 1, "+publish", "6, B+0 1h, '', 'granted B 1 1 0'"),
+        (&plain, 0, "+publish", "1, free"),
+        (&plain, 1, "+publish", granted),
         (&hot, 3, "+publish", &notified),
         (&plain, 3, "+publish", granted),
         (&hot, 3, "-publish", "1, B+0 1h"),

@@ -13,6 +13,7 @@ mod admission;
 mod callbacks;
 mod deadlines;
 mod hold;
+mod next_in_line;
 mod observers;
 mod overload;
 mod queue;
@@ -40,6 +41,7 @@ use crate::runtime::{Runtime, Unpoisoned};
 use crate::weak_map::WeakMap;
 use admission::Windows;
 use leasehold_core::{ClaimId, Failed, Input, Instant, RequestError, Timing};
+use next_in_line::HotReleases;
 use overload::Overloads;
 use queue::LockQueue;
 use retries::Retries;
@@ -87,6 +89,7 @@ pub(crate) struct Driver {
     timers_changed: Notify,
     /// Orders the renewals that are repeated after a reconnect, by their deadlines.
     retries: Retries,
+    hot_releases: HotReleases,
     /// Limits the unanswered claims and withdrawals.
     windows: Windows,
     #[cfg(feature = "_simulation")]
@@ -134,7 +137,7 @@ impl EventRouter {
                     driver.park(claim, reason);
                 }
             })
-            .with_next_in_line_handler(self.route(Driver::extend_entry))
+            .with_next_in_line_handler(self.route(Driver::on_next_in_line))
             .with_overloads(self.overloads.clone())
             .with_capacity_handler(move |claim, in_use| {
                 if let Some(driver) = capacity_router.driver() {
@@ -180,6 +183,7 @@ impl Driver {
             timers: Timers::new(),
             timers_changed: Notify::new(),
             retries: Retries::default(),
+            hot_releases: HotReleases::default(),
             windows: Windows::default(),
             ending_claims: AtomicUsize::new(0),
             idle: Notify::new(),
@@ -220,11 +224,9 @@ impl Driver {
         }
     }
 
-    fn extend_entry(self: &Arc<Driver>, claim: ClaimId) {
+    fn on_next_in_line(self: &Arc<Driver>, claim: ClaimId) {
         if let Some(queue) = self.queue_of(claim) {
-            self.step(&queue, |step| {
-                step.state.machine.extend_entry(step.now, claim)
-            });
+            self.step(&queue, |step| step.on_next_in_line(claim));
         }
     }
 

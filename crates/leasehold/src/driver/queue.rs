@@ -391,6 +391,7 @@ impl QueueStep<'_> {
             .machine
             .start_claim(now, id, self.driver.runtime.random());
         self.begin_wait(id);
+        self.extend_after_hot_release(id);
         true
     }
 

@@ -201,7 +201,9 @@ impl EventSender {
         }
     }
 
-    /// Reports that a waiter is next in line for a hot lock, so that it extends its queue entry.
+    /// Reports that a waiter is next in line for a hot lock, so that it extends its queue entry. A
+    /// claim that awaits the reply to its release stands for this client's next claim.
+    ///
     /// This is not deferred, so it must not be called inside `Engine::send`.
     pub(crate) fn next_in_line(&self, claim: ClaimId) {
         if let Some(handler) = &self.on_next_in_line {

@@ -15,6 +15,7 @@ use crate::engines::record::support::batch_statement::{self as batch, StatementK
 use crate::engines::record::support::link::{IoTask, Link, Opener};
 use crate::error::Error;
 use crate::runtime::hooks::{NetworkResponse, SimulatedPool};
+use leasehold_core::hand_off::HandOff;
 use leasehold_core::table::{Edit, EditAction, LineEdit};
 use leasehold_core::{Instant, LeaseTerms, ReqNo, ResourceName};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -48,6 +49,11 @@ pub enum Statement {
         name: String,
         #[serde(with = "SerializedEdit")]
         edit: Edit,
+    },
+    HandOff {
+        name: String,
+        claim: String,
+        is_hot: bool,
     },
     Load {
         name: String,
@@ -123,13 +129,20 @@ fn deserialize_lines<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Vec<Lin
 
 /// What a statement did to its row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "these are the outcomes of `batch.sql`")]
 pub enum RowOutcome {
+    /// It has only read the row, or was rejected.
     #[default]
     Unchanged,
+    /// It has replaced the record.
     Replaced,
+    /// Like `Replaced`, by a hand-off after which the client's next claim is next in line.
+    NextInLine,
+    /// It has appended a queue entry, or edited the record.
     Appended,
+    /// Its batch found the row locked.
     Skipped,
+    /// It has waited for the row until the lock timeout.
+    TimedOut,
 }
 
 /// A row of the lock table.
@@ -236,7 +249,15 @@ impl SimulatedOpener {
         let rows = response
             .ok()
             .and_then(|response| serde_json::from_slice(&response.body).ok());
-        rows.ok_or_else(|| Error::unavailable("the connection was lost").with_unknown_outcome())
+        let rows: Vec<Row> = rows
+            .ok_or_else(|| Error::unavailable("the connection was lost").with_unknown_outcome())?;
+
+        if rows.iter().any(|row| row.outcome == RowOutcome::TimedOut) {
+            return Err(Error::unavailable(
+                "the server aborted the statement: retry",
+            ));
+        }
+        Ok(rows)
     }
 }
 
@@ -246,8 +267,25 @@ impl BatchDatabase for SimulatedOpener {
         link: &Link<SimulatedPool>,
         statement: &batch::Statement,
     ) -> Result<Write, Error> {
-        let row = self.query(link, to_serializable(statement)).await?.pop();
-        Ok(row.and_then(to_write).expect("only a batch skips rows"))
+        let mut row = self
+            .query(link, to_serializable(statement))
+            .await?
+            .remove(0);
+
+        match (&statement.kind, row.outcome) {
+            // PostgreSQL returns no row for a rejected create.
+            (StatementKind::Create, RowOutcome::Unchanged)
+                if self.is_notified.load(Ordering::Relaxed) =>
+            {
+                let name = statement.name.as_str().into();
+                row = self.query(link, Statement::Load { name }).await?.remove(0);
+            }
+            (StatementKind::HandOff(hand_off), RowOutcome::NextInLine) => {
+                self.claims.events.next_in_line(hand_off.claim);
+            }
+            _ => {}
+        }
+        Ok(to_write(row).expect("only a batch skips rows"))
     }
 
     async fn execute_batch(
@@ -276,6 +314,11 @@ fn to_serializable(statement: &batch::Statement) -> Statement {
         StatementKind::Edit(edit) => Statement::Edit {
             name,
             edit: Edit::clone(edit),
+        },
+        StatementKind::HandOff(hand_off) => Statement::HandOff {
+            name,
+            claim: hand_off.claim.to_string(),
+            is_hot: hand_off.is_hot,
         },
         StatementKind::Load => Statement::Load { name },
         StatementKind::Create => Statement::Create {
@@ -308,9 +351,9 @@ fn to_serializable(statement: &batch::Statement) -> Statement {
 fn to_write(row: Row) -> Option<Write> {
     match row.outcome {
         RowOutcome::Unchanged => Some(Write::Conflict(to_stored(row))),
-        RowOutcome::Replaced => Some(Write::Done(row.version)),
+        RowOutcome::Replaced | RowOutcome::NextInLine => Some(Write::Done(row.version)),
         RowOutcome::Appended => Some(Write::Appended(to_stored(row))),
-        RowOutcome::Skipped => None,
+        RowOutcome::Skipped | RowOutcome::TimedOut => None,
     }
 }
 
@@ -391,7 +434,17 @@ impl RecordStore for SimulatedDatabase {
         edit: &Edit,
         max_delay: Duration,
     ) -> Result<Option<Write>, Error> {
-        self.batcher.edit(name, edit, max_delay).await
+        let statement = batch::Statement::edit(name, edit);
+        self.batcher.execute_solo(statement, max_delay).await
+    }
+
+    async fn hand_off(
+        &self,
+        name: &ResourceName,
+        hand_off: HandOff,
+    ) -> Result<Option<Write>, Error> {
+        let statement = batch::Statement::hand_off(name, hand_off);
+        self.batcher.execute_solo(statement, Duration::ZERO).await
     }
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {

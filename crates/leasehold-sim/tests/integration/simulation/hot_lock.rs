@@ -107,6 +107,146 @@ fn hand_off_takes_one_round_trip() {
 }
 
 #[test]
+fn hand_off_on_postgres_takes_one_round_trip() {
+    for clients in [8, 32] {
+        let idle = idle_round_trips(&sale(StoreKind::Database, clients, SHORT_WORK));
+
+        assert!(idle < 1.2, "{clients}: {idle}");
+    }
+}
+
+/// Each client takes the lock 40 times, and asks again as soon as it has released it.
+fn turns(store: StoreKind, clients: u32) -> Scenario {
+    let mut scenario = Scenario::new(store, ROUND_TRIP);
+    for client in 0..clients {
+        let round = |number| Job {
+            follows_previous: number > 0,
+            ..Job::new(LockKind::Mutex, SECOND + MS * client, SHORT_WORK)
+        };
+        scenario.add_host(Host::default(), (0..40).map(round));
+    }
+    scenario
+}
+
+/// The median time between two holders, in round trips.
+fn median_idle_round_trips(scenario: &Scenario) -> f64 {
+    let mut attempts = run_checked(scenario).attempts;
+    attempts.sort_by_key(|attempt| attempt.granted());
+
+    let mut gaps: Vec<Duration> = attempts
+        .windows(2)
+        .map(|pair| pair[1].granted().unwrap() - pair[0].released.unwrap())
+        .collect();
+    gaps.sort();
+    gaps[gaps.len() / 2].div_duration_f64(ROUND_TRIP)
+}
+
+#[test]
+fn clients_in_a_loop_hand_off_in_one_round_trip() {
+    for store in [StoreKind::Redis, StoreKind::Cluster, StoreKind::Database] {
+        for clients in [2, 3, 8] {
+            let idle = median_idle_round_trips(&turns(store, clients));
+
+            assert!(idle < 1.2, "{store:?}, {clients}: {idle}");
+        }
+    }
+}
+
+#[test]
+fn other_grants_of_two_clients_are_still_renewed() {
+    let with_options = |store, change: fn(&mut Job)| {
+        let mut scenario = turns(store, 2);
+        scenario.jobs.iter_mut().for_each(change);
+        scenario
+    };
+    let slow: fn(&mut Job) = |job| job.work = MS * 300;
+    let fixed: fn(&mut Job) = |job| job.options.renews = false;
+    let durable: fn(&mut Job) = |job| job.options.is_durable = true;
+
+    for scenario in [
+        with_options(StoreKind::Redis, slow),
+        with_options(StoreKind::Database, slow),
+        with_options(StoreKind::Redis, fixed),
+        with_options(StoreKind::Database, fixed),
+        with_options(StoreKind::Sentinel, durable),
+        turns(StoreKind::RedisFallback, 2),
+        turns(StoreKind::Fallback, 2),
+    ] {
+        let idle = median_idle_round_trips(&scenario);
+
+        assert!(idle > 1.8, "{:?}: {idle}", scenario.jobs[0]);
+    }
+}
+
+/// Client 1 releases a hot lock that no client waits for. It queues again after `pause`, behind a
+/// new holder, and dies there. Returns how long the waiter behind it then needs.
+fn recovery_after_a_pause(store: StoreKind, pause: Duration) -> Duration {
+    let mut scenario = sale(store, 2, SHORT_WORK);
+    let released = run_checked(&scenario).attempts[1].finished.unwrap();
+    let queued = released + pause;
+
+    let holder = Job::new(LockKind::Mutex, released, pause + MS * 200);
+    let waiter = Job::new(LockKind::Mutex, queued + MS * 50, SHORT_WORK);
+    scenario.add_host(Host::default(), [holder]);
+    scenario.jobs.push(Job {
+        host: 1,
+        ..Job::new(LockKind::Mutex, queued, SHORT_WORK)
+    });
+    scenario.add_host(Host::default(), [waiter]);
+
+    let scenario = with_fault(scenario, 1, FaultKind::Crash, queued + MS * 100);
+    grant_time(&scenario, 4) - queued
+}
+
+#[test]
+fn only_a_prompt_next_claim_is_next_in_line() {
+    for store in [StoreKind::Redis, StoreKind::Database] {
+        let [prompt, late] = [MS * 150, MS * 400].map(|pause| recovery_after_a_pause(store, pause));
+
+        assert!(prompt > SECOND * 29, "{store:?}: {prompt:?}");
+        assert!(
+            prompt < SECOND * 30 + detection_time(store),
+            "{store:?}: {prompt:?}"
+        );
+        assert!(
+            late < SECOND * 6 + detection_time(store),
+            "{store:?}: {late:?}"
+        );
+    }
+}
+
+#[test]
+fn fault_between_two_clients_violates_no_guarantee() {
+    use FaultKind::{Crash, DelayReplies, DelayRequests, Duplicate, LoseReplies, Partition, Pause};
+
+    for store in [StoreKind::Redis, StoreKind::Database] {
+        let mut scenario = turns(store, 2);
+        scenario.jobs.drain(46..);
+        scenario.jobs.drain(6..40);
+        let granted = grant_time(&scenario, 2);
+
+        for kind in [
+            Crash,
+            DelayReplies,
+            DelayRequests,
+            Duplicate,
+            LoseReplies,
+            Partition,
+            Pause,
+        ] {
+            for step in 0..6 {
+                run_checked(&with_fault(
+                    scenario.clone(),
+                    0,
+                    kind,
+                    granted + ROUND_TRIP / 2 * step,
+                ));
+            }
+        }
+    }
+}
+
+#[test]
 fn hand_off_in_a_record_takes_two_round_trips() {
     for store in [StoreKind::Database, StoreKind::Etcd] {
         for clients in [8, 32] {

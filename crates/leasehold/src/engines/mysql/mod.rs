@@ -289,7 +289,8 @@ impl RecordStore for Mysql {
         edit: &Edit,
         max_delay: Duration,
     ) -> Result<Option<Write>, Error> {
-        self.batcher.edit(name, edit, max_delay).await
+        let statement = Statement::edit(name, edit);
+        self.batcher.execute_solo(statement, max_delay).await
     }
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {

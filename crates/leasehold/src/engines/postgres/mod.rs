@@ -7,12 +7,15 @@
 //! A *pooler* is a proxy such as PgBouncer. A server's *timeline* is a number that increases with
 //! each promotion of a standby.
 
+#[cfg(all(test, unix, feature = "_servers"))]
+mod commit_tests;
 mod config;
 #[cfg(feature = "diagnose")]
 pub(crate) mod diagnose;
 mod edit;
 mod error_codes;
 mod errors;
+mod hand_off;
 mod location;
 mod pgpass;
 mod publications;
@@ -39,6 +42,7 @@ use futures_util::StreamExt;
 use futures_util::future::{poll_fn, try_join_all};
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::ResourceName;
+use leasehold_core::hand_off::HandOff;
 use leasehold_core::table::Edit;
 use sql::Sql;
 use statements::{notify_channel, parse_row};
@@ -219,7 +223,17 @@ impl RecordStore for Postgres {
         edit: &Edit,
         max_delay: Duration,
     ) -> Result<Option<Write>, Error> {
-        self.batcher.edit(name, edit, max_delay).await
+        let statement = Statement::edit(name, edit);
+        self.batcher.execute_solo(statement, max_delay).await
+    }
+
+    async fn hand_off(
+        &self,
+        name: &ResourceName,
+        hand_off: HandOff,
+    ) -> Result<Option<Write>, Error> {
+        let statement = Statement::hand_off(name, hand_off);
+        self.batcher.execute_solo(statement, Duration::ZERO).await
     }
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {

@@ -33,6 +33,9 @@ impl BatchDatabase for PgOpener {
     async fn execute(&self, link: &Link<Session>, statement: &Statement) -> Result<Write, Error> {
         match &statement.kind {
             StatementKind::Edit(edit) => self.edit(link, &statement.name, edit).await,
+            StatementKind::HandOff(hand_off) => {
+                self.hand_off(link, &statement.name, *hand_off).await
+            }
             StatementKind::Load => self.load(link, statement).await,
             StatementKind::Create => self.create(link, statement).await,
             StatementKind::Swap => self.swap(link, statement).await,
@@ -304,8 +307,8 @@ pub(super) fn row_name(row: &Row) -> Result<&str, Error> {
     row.try_get(6).map_err(column_error)
 }
 
-/// Reads a row of `create.sql` or `swap.sql`.
-fn parse_write(row: &Row) -> Result<Write, Error> {
+/// Reads a row of `create.sql`, `swap.sql` or `hand_off.sql`.
+pub(super) fn parse_write(row: &Row) -> Result<Write, Error> {
     let is_done: bool = row.try_get(0).map_err(column_error)?;
     let stored = parse_row(row)?;
     Ok(if is_done {

@@ -39,8 +39,10 @@ const SKIP_FLUSH: &str = "(set_config('synchronous_commit', 'off', true) IS NOT 
 
 /// With a synchronous standby, no waiter is told to extend its entry. A commit whose wait for the
 /// standby is cancelled still notifies, so the waiter must confirm its grant with a renewal.
-const MAY_NOTIFY: &str =
-    "(n.message NOT LIKE 'n %' OR current_setting('synchronous_standby_names') = '')";
+const MAY_EXTEND: &str = "current_setting('synchronous_standby_names') = ''";
+
+/// False for a message `n.message` that would make a waiter extend its entry although it may not.
+const MAY_NOTIFY: &str = "(n.message NOT LIKE 'n %' OR {may_extend})";
 
 // The indexes into `Sql::statements` and `Sql::unprepared`.
 pub(super) const CREATE: usize = 0;
@@ -52,6 +54,7 @@ pub(super) const CREATE_WITH_TIMELINE: usize = 5;
 pub(super) const BATCH: usize = 6;
 pub(super) const LOAD_MANY: usize = 7;
 pub(super) const EDIT: usize = 8;
+pub(super) const HAND_OFF: usize = 9;
 
 /// [`CREATE_WITH_TIMELINE`] replaces this with the timeline. No record contains it otherwise.
 pub(super) const TIMELINE_MARKER: &str = "\u{1}";
@@ -119,9 +122,9 @@ pub(super) const OLD_SNAPSHOT: &str = include_str!("old_snapshot.sql");
 #[derive(Clone, Debug)]
 pub(super) struct Sql {
     /// Each statement with its parameter types, indexed by [`CREATE`] and so on.
-    pub(super) statements: [(String, Vec<Type>); 9],
+    pub(super) statements: [(String, Vec<Type>); 10],
     /// The variants of these statements for a session behind a pooler.
-    pub(super) unprepared: [String; 9],
+    pub(super) unprepared: [String; 10],
     /// Advances the token sequence to the server's clock.
     pub(super) raise_sequence: String,
     /// Fails unless a claim holds its lock.
@@ -142,6 +145,7 @@ impl Sql {
             let text = text
                 .replace("{row}", ROW)
                 .replace("{may_notify}", MAY_NOTIFY)
+                .replace("{may_extend}", MAY_EXTEND)
                 .replace("{skip_flush}", SKIP_FLUSH)
                 .replace("{await_turn}", AWAIT_TURN);
             text.replace("{now}", NOW).replace("{schema}", schema)
@@ -170,6 +174,10 @@ impl Sql {
                 (fill(include_str!("batch.sql")), BATCH_TYPES.to_vec()),
                 (fill(include_str!("load_many.sql")), vec![Type::TEXT_ARRAY]),
                 (fill(include_str!("edit.sql")), EDIT_TYPES.to_vec()),
+                (
+                    fill(include_str!("hand_off.sql")),
+                    vec![Type::TEXT, Type::TEXT, Type::BOOL, Type::INT8],
+                ),
             ]
         };
 

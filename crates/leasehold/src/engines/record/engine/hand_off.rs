@@ -3,7 +3,9 @@
 //! Without these rules, the release and the successor's renewal each read the record and swap it.
 //! If the last holder queues again at once, its entry also makes one of the swaps conflict.
 //!
-//! - A release starts from the record that its claim has just written, and a waiter that polls
+//! - PostgreSQL executes the release of a claim that has waited as a [`HandOff`], which needs no read
+//!   and cannot conflict.
+//! - Any other release starts from the record that its claim has just written, and a waiter that polls
 //!   starts from the record in which it found its grant.
 //! - The release of a hot mutex notifies the waiter that is next in line. That waiter appends its
 //!   extension while the new holder works, and then needs no renewal.
@@ -11,12 +13,15 @@
 //! A waiter that polls never extends its entry. MySQL can show a grant to a reader before a
 //! semi-synchronous replica has it, so the waiter must confirm the grant with a write of its own.
 
+use super::edits::EditOutcome;
 use super::locks::Locks;
-use crate::engine::{Operation, Request};
+use crate::engine::{Operation, Reply, Request};
 use crate::engines::record::claims::{CachedRecord, OpenClaim, Stage};
-use crate::engines::record::store::{Notification, RecordStore};
+use crate::engines::record::store::{EditSupport, Notification, RecordStore, Write};
+use crate::error::Error;
+use leasehold_core::hand_off::HandOff;
 use leasehold_core::table::Record;
-use leasehold_core::{ClaimId, ReleaseMode, ResourceName};
+use leasehold_core::{ClaimId, Instant, ReleaseMode, ReleaseReply, ResourceName};
 use std::time::Duration;
 
 const PLAIN_RELEASE: Operation = Operation::Release(ReleaseMode::Own {
@@ -24,6 +29,69 @@ const PLAIN_RELEASE: Operation = Operation::Release(ReleaseMode::Own {
 });
 
 impl<S: RecordStore> Locks<S> {
+    /// Tries a hand-off for the first request. If the store rejects it, it has served as the read.
+    pub(super) async fn hand_off(&self, requests: &[Request]) -> Result<EditOutcome, Error> {
+        if !self.may_hand_off(requests) {
+            return Ok(EditOutcome::NotSent);
+        }
+        let release = &requests[0];
+        let hand_off = HandOff {
+            claim: release.claim,
+            is_hot: self.is_hot(release),
+        };
+
+        let sent_at = self.runtime.now();
+        let write = self.store.hand_off(&release.resource, hand_off).await?;
+        let now = self.runtime.now();
+
+        Ok(match write {
+            None => EditOutcome::NotSent,
+            Some(Write::Done(_)) => {
+                self.rtt.add_write(sent_at, now);
+                EditOutcome::Executed(vec![Reply::Release(Ok(ReleaseReply::Released))])
+            }
+            Some(Write::Appended(stored) | Write::Conflict(stored)) => {
+                self.rtt.add_read(now.since(sent_at));
+                EditOutcome::Rejected(CachedRecord::from_reply(stored, (sent_at, now)))
+            }
+        })
+    }
+
+    /// True if the first request releases a mutex that was granted from the queue, and the store
+    /// will probably accept that as a hand-off.
+    fn may_hand_off(&self, requests: &[Request]) -> bool {
+        let release = &requests[0];
+        let is_contended_release = release.operation == PLAIN_RELEASE
+            && release.want.capacity() == 1
+            && self.pushed_at(release.claim).is_some();
+        if !is_contended_release || self.edit_support == EditSupport::None {
+            return false;
+        }
+
+        // The store rejects a hand-off if the client has another claim in the record.
+        let is_pending = |claim| requests.iter().any(|request| request.claim == claim);
+        let has_other_claims = !self
+            .claims
+            .locks()
+            .claims_of(&release.resource)
+            .all(is_pending);
+        !has_other_claims && !self.may_overtake_claim(requests)
+    }
+
+    /// When the notification of this claim's grant arrived, if there was one.
+    fn pushed_at(&self, claim: ClaimId) -> Option<Instant> {
+        match self.claims.open().get(&claim)?.stage {
+            Stage::Granted { pushed_at } => pushed_at,
+            _ => None,
+        }
+    }
+
+    /// True if the claim of this release got its grant from the queue only recently.
+    fn is_hot(&self, release: &Request) -> bool {
+        self.pushed_at(release.claim)
+            .is_some_and(|at| self.runtime.now().since(at) <= release.terms.max_extension_age())
+    }
+
     /// Keeps a record that names `holder` for that claim's next request.
     pub(super) fn remember_record(&self, holder: ClaimId, record: CachedRecord) {
         if S::HAS_CHEAP_CONFLICTS
@@ -76,12 +144,8 @@ impl<S: RecordStore> Locks<S> {
             return None;
         }
 
-        let Stage::Granted { pushed_at } = self.claims.open().get(&request.claim)?.stage else {
-            return None;
-        };
-        let is_hot = self.runtime.now().since(pushed_at?) <= request.terms.max_extension_age();
         let next = record.places.first()?;
-        if !is_hot || next.asked.is_some() {
+        if !self.is_hot(request) || next.asked.is_some() {
             return None;
         }
         Some(Notification::next_in_line(next.claim))

@@ -23,6 +23,7 @@ pub(crate) use stored::{Stored, TIME_ZERO};
 use crate::engine::changes::NextChange;
 use crate::engine::{Reply, Request};
 use crate::error::Error;
+use leasehold_core::hand_off::HandOff;
 use leasehold_core::table::Edit;
 use leasehold_core::{HoldPolicy, Instant, ResourceName};
 use std::time::Duration;
@@ -166,6 +167,18 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         _: &ResourceName,
         _: &Edit,
         _max_delay: Duration,
+    ) -> impl Future<Output = Result<Option<Write>, Error>> + Send {
+        async { Ok(None) }
+    }
+
+    /// Does what [`HandOff::apply`] does, and notifies the claims that its result names. Returns
+    /// [`Write::Conflict`] if the store has rejected it.
+    ///
+    /// `None` if nothing was sent, because the store cannot do that, or no connection was free.
+    fn hand_off(
+        &self,
+        _: &ResourceName,
+        _: HandOff,
     ) -> impl Future<Output = Result<Option<Write>, Error>> + Send {
         async { Ok(None) }
     }

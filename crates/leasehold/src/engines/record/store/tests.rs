@@ -15,17 +15,7 @@ pub(crate) async fn assert_edits_as_the_core_does<S: RecordStore>(
     open: impl AsyncFnOnce(&Context) -> S,
 ) {
     let (sender, mut events) = unbounded_channel();
-    let context = Context {
-        world: Runtime::with_thread("edits").unwrap(),
-        client: CLIENT,
-        about: ClientInfo {
-            host: "h".into(),
-            pid: 1,
-            program: "p".into(),
-            label: None,
-        },
-        events: EventSender::new(move |event| drop(sender.send(event))),
-    };
+    let context = context(EventSender::new(move |event| drop(sender.send(event))));
     let store = open(&context).await;
     let mut executed = 0;
 
@@ -80,6 +70,20 @@ pub(crate) async fn assert_edits_as_the_core_does<S: RecordStore>(
     store.close();
 }
 
+pub(crate) fn context(events: EventSender) -> Context {
+    Context {
+        world: Runtime::with_thread("edits").unwrap(),
+        client: CLIENT,
+        about: ClientInfo {
+            host: "h".into(),
+            pid: 1,
+            program: "p".into(),
+            label: None,
+        },
+        events,
+    }
+}
+
 async fn edit(store: &impl RecordStore, name: &ResourceName, edit: &Edit) -> Write {
     store.edit(name, edit, TIMEOUT).await.unwrap().unwrap()
 }
@@ -97,9 +101,15 @@ async fn store_record(store: &impl RecordStore, name: &ResourceName, case: &Edit
         (Write::Done(stored.token_base), &case.text)
     );
 
+    age_record(store, name).await
+}
+
+/// Moves the time base of a record back by [`AGE`], and returns its new version.
+pub(crate) async fn age_record(store: &impl RecordStore, name: &ResourceName) -> u64 {
+    let stored = store.load(name).await.unwrap();
     let change = Change {
         time_base: Some(stored.now.before(AGE)),
-        ..Change::new(stored.version, &case.text)
+        ..Change::new(stored.version, &stored.text)
     };
     match store.swap(name, change).await.unwrap() {
         Write::Done(version) => version,

@@ -11,7 +11,7 @@
 //! uses several locks, and connection 2 only for a database in which creates can block.
 
 use super::batch_queue::{Class, MAX_BATCH_BYTES, Pending, Queue, Response, Role};
-use super::batch_statement::{Statement, StatementKind};
+use super::batch_statement::Statement;
 use super::link::{Link, Links, MAX_CONNECTIONS, Opener};
 use crate::engine::Parked;
 use crate::engines::record::claims::Claims;
@@ -19,7 +19,6 @@ use crate::engines::record::store::{Scheduler, Stored, Write};
 use crate::error::Error;
 use crate::runtime::{Runtime, Unpoisoned};
 use futures_util::future::{Either, select};
-use leasehold_core::table::Edit;
 use leasehold_core::{RequestError, ResourceName};
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -247,15 +246,14 @@ impl<D: BatchDatabase> Batcher<D> {
         }
     }
 
-    /// Executes an edit as the solo statement, since the row of a busy lock is nearly always locked.
-    /// See [`RecordStore::edit`](crate::engines::record::store::RecordStore::edit).
-    pub(crate) async fn edit(
+    /// Executes an edit or a hand-off as the solo statement, since the row of a busy lock is nearly
+    /// always locked. `None` if no connection was free for it within `max_delay`.
+    pub(crate) async fn execute_solo(
         self: &Arc<Self>,
-        name: &ResourceName,
-        edit: &Edit,
+        statement: Statement,
         max_delay: Duration,
     ) -> Result<Option<Write>, Error> {
-        // Only an edit that may wait is worth a new connection, or one that batches could use.
+        // Only a statement that may wait is worth a new connection, or one that batches could use.
         let has_connection = if max_delay.is_zero() {
             let has_many = self.claims.locks().has_multiple();
             self.roles().iter().any(|role| role.may_wait)
@@ -270,7 +268,7 @@ impl<D: BatchDatabase> Batcher<D> {
         let deadline = self.runtime.now() + max_delay;
         let (reply, response) = oneshot::channel();
         let mut pending = Pending {
-            statement: Statement::edit(name, edit),
+            statement,
             reply,
             max_batch_size: 1,
         };
@@ -365,10 +363,10 @@ impl<D: BatchDatabase> Batcher<D> {
         if !roles.iter().any(|role| role.may_wait)
             && let Some(pending) = queue.take_solo()
         {
-            if matches!(pending.statement.kind, StatementKind::Edit(_)) {
-                let _ = pending.reply.send(Response::Skipped(pending.statement));
-            } else {
+            if pending.statement.fits_batch() {
                 queue.push(pending);
+            } else {
+                let _ = pending.reply.send(Response::Skipped(pending.statement));
             }
         }
 

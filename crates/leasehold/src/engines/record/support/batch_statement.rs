@@ -5,6 +5,7 @@
 //! statements, so that many can share one commit.
 
 use crate::engines::record::store::{Change, Notification};
+use leasehold_core::hand_off::HandOff;
 use leasehold_core::table::Edit;
 use leasehold_core::{Instant, ResourceName};
 use std::time::Duration;
@@ -34,6 +35,8 @@ pub(crate) enum StatementKind {
     Swap,
     /// Never part of a batch.
     Edit(Box<Edit>),
+    /// Never part of a batch.
+    HandOff(HandOff),
 }
 
 impl Statement {
@@ -54,9 +57,16 @@ impl Statement {
         }
     }
 
-    pub(super) fn edit(name: &ResourceName, edit: &Edit) -> Statement {
+    pub(crate) fn edit(name: &ResourceName, edit: &Edit) -> Statement {
         Statement {
             kind: StatementKind::Edit(Box::new(edit.clone())),
+            ..Statement::load(name)
+        }
+    }
+
+    pub(crate) fn hand_off(name: &ResourceName, hand_off: HandOff) -> Statement {
+        Statement {
+            kind: StatementKind::HandOff(hand_off),
             ..Statement::load(name)
         }
     }
@@ -78,9 +88,14 @@ impl Statement {
         self.kind != StatementKind::Load
     }
 
+    /// False for a statement that is never part of a batch.
+    pub(super) fn fits_batch(&self) -> bool {
+        use StatementKind::{Create, Load, Swap};
+        matches!(self.kind, Load | Create | Swap)
+    }
+
     /// True for a create that can only take a free lock. One with an empty text is not: it must wait
     /// for the writes in progress.
-    #[cfg(feature = "postgres")]
     pub(crate) fn needs_free_lock(&self) -> bool {
         self.kind == StatementKind::Create && self.entry.is_empty() && !self.text.is_empty()
     }

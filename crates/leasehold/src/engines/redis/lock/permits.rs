@@ -386,7 +386,9 @@ impl RedisRecords {
                     .await?
                 {
                     ReleaseOutcome::Again => continue,
-                    ReleaseOutcome::Released => Some(ReleaseReply::Released),
+                    ReleaseOutcome::Released | ReleaseOutcome::NextInLine => {
+                        Some(ReleaseReply::Released)
+                    }
                     ReleaseOutcome::Absent | ReleaseOutcome::Taken(_) => None,
                 },
             );

@@ -163,6 +163,10 @@ fn on_released(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, Comm
     let reply = match outcome {
         // `Again` was handled above.
         Ok(ReleaseOutcome::Released | ReleaseOutcome::Again) => ReleaseReply::Released,
+        Ok(ReleaseOutcome::NextInLine) => {
+            locks.events.next_in_line(request.claim);
+            ReleaseReply::Released
+        }
         Ok(ReleaseOutcome::Absent) => ReleaseReply::Absent,
         // The key has the record of a semaphore or a read-write lock, which may contain the claim:
         // an operator's request does not say which kind of claim it names. So retry there.
@@ -224,7 +228,7 @@ impl Fanout {
         outcome: Result<ReleaseOutcome, CommandError>,
     ) -> Option<Result<ReleaseOutcome, CommandError>> {
         let rank = |outcome: &Result<ReleaseOutcome, CommandError>| match outcome {
-            Ok(ReleaseOutcome::Released) => 3,
+            Ok(ReleaseOutcome::Released | ReleaseOutcome::NextInLine) => 3,
             Err(CommandError::Unknown) => 2,
             Ok(_) => 1,
             Err(_) => 0,
