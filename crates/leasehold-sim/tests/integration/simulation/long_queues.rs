@@ -1,7 +1,10 @@
 //! More patient waiters than a record's queue admits.
 
-use crate::support::{MS, SECOND};
-use leasehold_sim::{History, Host, Job, LockKind, Scenario, StoreKind, run_overloaded};
+use crate::support::{MS, SECOND, non_blocking};
+use leasehold_sim::{
+    AcquireOutcome, Attempt, History, Host, Job, JobEnd, LockKind, Scenario, StoreKind,
+    run_overloaded,
+};
 use std::time::Duration;
 
 const PERMIT: LockKind = LockKind::Permits(1);
@@ -189,4 +192,82 @@ fn with_slow_commits_a_full_queue_gets_no_more_writes() {
     let [without, with] = [0, 20].map(writes_with);
 
     assert!(with < without + 10, "{with} against {without}");
+}
+
+/// Sixty standbys each try a held mutex about once per second, and a commit takes 30 ms.
+fn crowd_of_standbys() -> Scenario {
+    let mut scenario = Scenario {
+        commit_latency: MS * 30,
+        ..slow_commits()
+    };
+    let mut holder = Job::new(LockKind::Mutex, Duration::ZERO, SECOND * 10);
+    holder.options.ttl = SECOND * 6;
+    scenario.add_host(Host::default(), [holder]);
+
+    for client in 0..60 {
+        let start = SECOND / 2 + MS * 15 * client;
+        let attempt = |round| non_blocking(LockKind::Mutex, start + MS * 900 * round);
+        scenario.add_host(Host::default(), (0..10).map(attempt));
+    }
+    scenario
+}
+
+fn count_errors(history: &History) -> usize {
+    let is_error =
+        |attempt: &&Attempt| matches!(attempt.outcome, Some((_, AcquireOutcome::Failed(_))));
+    history.attempts.iter().filter(is_error).count()
+}
+
+#[test]
+fn rejected_claims_do_not_cost_the_holder_its_lock() {
+    let history = run(&crowd_of_standbys());
+
+    assert_eq!(count_errors(&history), 0);
+}
+
+#[test]
+fn flushed_rejections_would_starve_the_holder() {
+    let history = run_overloaded(&Scenario {
+        flushes_rejections: true,
+        ..crowd_of_standbys()
+    });
+
+    assert!(history.attempts[0].loss.is_some() && count_errors(&history) > 100);
+}
+
+/// A detached hold closes the record to edits, so its renewal and each release then need a swap.
+#[test]
+fn long_distant_queue_leaves_time_for_a_swap() {
+    let mut scenario = Scenario::new(StoreKind::Redis, MS * 70);
+    scenario.permits = 8;
+    for work in [SECOND * 8, SECOND * 12] {
+        let holder = Job {
+            end: JobEnd::Detach(MS),
+            ..Job::new(PERMIT, Duration::ZERO, work)
+        };
+        scenario.add_host(Host::default(), [holder]);
+    }
+    for worker in 0..120 {
+        let work = MS * (750 + worker * 37 % 1500);
+        let round = |number| Job {
+            follows_previous: number > 0,
+            latest_start: SECOND * 12,
+            ..Job::new(PERMIT, SECOND + MS * 40 * worker, work)
+        };
+        scenario.add_host(Host::default(), (0..3).map(round));
+    }
+
+    let attempts = run(&scenario).attempts;
+
+    assert!(
+        attempts[..2]
+            .iter()
+            .all(|holder| holder.detached_renewal.is_some())
+    );
+    for hold in attempts
+        .iter()
+        .filter(|attempt| attempt.granted().is_some())
+    {
+        assert!(hold.is_release_confirmed, "{hold:?}");
+    }
 }
