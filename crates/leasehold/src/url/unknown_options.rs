@@ -182,7 +182,8 @@ fn resembles(name: &str, own: &str) -> bool {
 /// True if at most `edits` insertions, deletions, replacements or swaps make the texts equal.
 fn is_within_edits(left: &[u8], right: &[u8], edits: usize) -> bool {
     let common = left.iter().zip(right).take_while(|(a, b)| a == b).count();
-    let (left, right) = (&left[common..], &right[common..]);
+    let left = &left[common..];
+    let right = &right[common..];
     if left.is_empty() || right.is_empty() || edits == 0 {
         return left.len().max(right.len()) <= edits;
     }

@@ -7,8 +7,6 @@
 //! A *pooler* is a proxy such as PgBouncer. A server's *timeline* is a number that increases with
 //! each promotion of a standby.
 
-#[cfg(all(test, unix, feature = "_servers"))]
-mod commit_tests;
 mod config;
 #[cfg(feature = "diagnose")]
 pub(crate) mod diagnose;
@@ -21,6 +19,8 @@ mod pgpass;
 mod publications;
 mod sql;
 mod statements;
+#[cfg(all(test, unix, feature = "_servers"))]
+mod tests;
 #[cfg(feature = "tls")]
 mod tls;
 
