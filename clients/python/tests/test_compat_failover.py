@@ -22,7 +22,7 @@ from redis.sentinel import MasterNotFoundError
 from conftest import LIMIT, eventually
 from drop_in import STYLES, Application, Server
 from failovers import Proxy, Sentinel, sentinel_server
-from leasehold_lock.compat import _scripts, _waiter
+from leasehold_lock.compat import _grants, _scripts, _waiter
 from leasehold_lock.compat.redis import Lock
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*uses redis-py's own lock:RuntimeWarning")
@@ -334,6 +334,33 @@ def test_a_hold_on_the_old_server_outlasts_a_reconnect(
     assert new.admin.get("a") == waiter.local.token
     proxied.call(waiter.release)
     assert not old.admin.exists("a")
+
+
+@pytest.mark.parametrize("has_reconnected", [False, True])
+def test_a_release_frees_the_key_on_a_promoted_replica(
+    proxied: Application,
+    proxy: Proxy,
+    new: Server,
+    monkeypatch: pytest.MonkeyPatch,
+    has_reconnected: bool,
+) -> None:
+    limit = math.inf if has_reconnected else 0.0
+    monkeypatch.setattr(_grants, "_BRIEF_HOLD_LIMIT", limit)
+    lock = proxied.lock("a", timeout=600, thread_local=False)
+    assert proxied.call(lock.acquire)
+    new.admin.set("a", bytes(lock.local.token), ex=600)  # as replication would
+    move_client(proxied, proxy, new)
+    if has_reconnected:
+        other = proxied.lock("b", timeout=600)
+        assert proxied.call(other.acquire)
+        proxied.call(other.release)
+
+    proxied.call(lock.release)
+
+    assert not new.admin.exists("a")
+    assert proxied.call(lock.acquire, blocking=False)
+    assert new.admin.get("a") == lock.local.token
+    proxied.call(lock.release)
 
 
 def test_a_custom_pool_keeps_the_agent_after_a_switch(proxy: Proxy, new: Server) -> None:

@@ -37,6 +37,9 @@ itself. And a waiter does not change the key's value, so that value can serve as
 VALUE_PATTERN = re.compile(rb"[0-9a-f]{32}\+[0-9]*")
 """The value of a key that an agent holds."""
 
+_BRIEF_HOLD_LIMIT = 1.0
+"""In seconds. A shorter hold hardly spans a failover, so its release saves a request."""
+
 _SWEEP_INTERVAL = 10.0
 """The shortest time between two searches for expired grants, in seconds."""
 
@@ -196,14 +199,32 @@ class Grant:
                 # The agent has found the key, so it was not lost.
                 was_owned = True
                 # If it is the agent that is on the old primary, no `acquire` may ever notice.
-                if not uses_sentinel(transport.client):
-                    self.store.reconnect(self.hold.pool)
+                self._reconnect(transport)
+            elif was_owned:
+                await self._delete_copy(transport)
             return was_owned
         except BaseException:
             self._can_retry_release = was_owned
             raise
         finally:
             self.forget(was_owned=was_owned)
+
+    async def _delete_copy(self, transport: Transport) -> None:
+        """Delete the key from a promoted replica, in case the agent has used the old primary."""
+        pool = self.hold.pool
+        is_brief = now() - self.hold.request.sent < _BRIEF_HOLD_LIMIT
+        if is_brief and self.store.successor(pool) is pool:
+            return
+
+        # No other grant has this value. The release has succeeded, so an error must not fail it.
+        with suppress(exceptions.RedisError):
+            if await transport.evaluate(scripts.DELETE, self.value):
+                self._reconnect(transport)
+
+    def _reconnect(self, transport: Transport) -> None:
+        # The agent follows Sentinel by itself.
+        if not uses_sentinel(transport.client):
+            self.store.reconnect(self.hold.pool)
 
     def _is_release_confirmed(self) -> bool:
         call = self.hold.ending
