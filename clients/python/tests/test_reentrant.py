@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from conftest import LIMIT
-from leasehold_lock import InvalidRequest, Lock, Locks, Lost
+from leasehold_lock import InvalidRequest, Lock, Locks, Lost, _section
 
 
 def release_after_acquire(lock: Lock) -> None:
@@ -187,3 +187,107 @@ def test_an_inner_release_reports_a_loss(locks: Locks, name: str) -> None:
 
     with pytest.raises(Lost):
         lock.release()
+
+
+def test_a_release_skips_an_entry_that_has_ended(locks: Locks, name: str) -> None:
+    lock = locks.lock(name, reentrant=True)
+    lock.acquire()
+    lock.__enter__().release()
+
+    lock.release()
+
+    assert not lock.locked()
+
+
+@pytest.mark.parametrize("enter", [Lock.acquire, Lock.__enter__])
+@pytest.mark.parametrize("again", [Lock.release, lambda lock: lock.held.release()])
+def test_a_repeated_release_spares_the_callers_block(
+    locks: Locks, name: str, enter: Callable[[Lock], object], again: Callable[[Lock], None]
+) -> None:
+    lock = locks.lock(name, reentrant=True)
+
+    with lock:
+        enter(lock)
+        lock.held.release()
+        again(lock)
+        again(lock)
+
+        assert lock.owned()
+
+    assert not lock.locked()
+
+
+def test_a_repeated_release_spares_an_async_block(locks: Locks, name: str) -> None:
+    async def main() -> None:
+        lock = locks.lock(name, reentrant=True)
+
+        async with lock:
+            await lock.acquire_async()
+            await lock.held.release()
+            await lock.held.release()
+            await lock.release_async()
+
+            assert await lock.owned_async()
+
+        assert not await lock.locked_async()
+
+    asyncio.run(main())
+
+
+def test_a_block_can_end_early_after_balanced_entries(locks: Locks, name: str) -> None:
+    lock = locks.lock(name, reentrant=True)
+
+    with lock:
+        with acquired(lock):
+            release_in_block(lock)
+        lock.release()
+
+        assert not lock.locked()
+
+
+def release_after_lock(lock: Lock) -> None:
+    lock.acquire()
+    held = lock.held
+    lock.release()
+    held.release()
+
+
+def release_once(lock: Lock) -> None:
+    lock.acquire()
+    lock.held.release()
+
+
+def release_both_ways(lock: Lock) -> None:
+    release_once(lock)
+    lock.release()
+
+
+@pytest.mark.parametrize(
+    ("inner", "is_block", "warnings"),
+    [
+        (release_after_lock, True, 1),
+        (release_after_lock, False, 1),
+        (release_both_ways, True, 1),
+        (release_once, True, 0),
+        (release_once, False, 1),
+        (release_in_wrapper, False, 1),
+    ],
+)
+def test_a_release_that_may_leak_the_lock_warns_once(
+    locks: Locks,
+    name: str,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+    *,
+    inner: Callable[[Lock], None],
+    is_block: bool,
+    warnings: int,
+) -> None:
+    monkeypatch.setattr(_section, "_logged_reasons", set())
+    lock = locks.lock(name, reentrant=True)
+
+    with lock if is_block else acquired(lock):
+        inner(lock)
+        inner(lock)
+
+    assert caplog.text.count(f"{name!r} stays held") == warnings

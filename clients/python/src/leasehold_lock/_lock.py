@@ -380,8 +380,15 @@ class Lock(BaseLock):
         # After `detach`, a `release()` must do nothing instead of raising `NotHeld` (rule 14).
         if own and own[-1].hold and own[-1].hold.is_detached:
             return own[-1]
-        if section := self._current() or _choose_orphan(list(self._sections)):
-            return section
+
+        current = self._current()
+        # An entry that `__enter__` began by hand may get no `__exit__` after its handle's release.
+        if current and current.has_ended() and not current.is_paired:
+            remaining = [each for each in own if each.hold is current.hold and not each.has_ended()]
+            current = remaining[-1] if remaining else current
+
+        if section := current or _choose_orphan(list(self._sections)):
+            return section.for_release()
         raise NotHeld(
             f"the lock {self.name!r} was not acquired by this thread or task, or is released "
             "already; to release it elsewhere, pass `lock.held` there and call its `release()`"
@@ -398,7 +405,7 @@ class Lock(BaseLock):
     def held(self) -> Any:
         """The `Held` or `AsyncHeld` of this thread or task, or `None`."""
         section = self._current()
-        return section.held if section else None
+        return (section.ended_inner or section).held if section else None
 
     def owned(self) -> bool:
         """Return whether this thread holds the lock through this object. This asks the agent."""

@@ -21,10 +21,12 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import takewhile
 from types import AsyncGeneratorType, CoroutineType, FrameType, MethodType
 from typing import Any, cast
 
 from ._hold import Hold
+from ._protocol import log
 
 Task = asyncio.Task[Any]
 
@@ -33,6 +35,9 @@ _unentered: dict[FrameType, Section] = {}
 
 _WITH_OPCODES = ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
 """The instructions by which a `with` statement looks up its exit function."""
+
+_logged_reasons: set[str] = set()
+"""What `_warn_still_held` has logged. Each warns once, however many names a program locks."""
 
 
 def thread_owner() -> object:
@@ -59,6 +64,8 @@ class Section:
     owner: Callable[[], object]
     """Returns the thread, greenlet or task. Weak, so that Python can close an abandoned task."""
     on_close: Callable[[], None] | None = None
+    ended_inner: Section | None = None
+    """An entry inside this block that was ended through its handle, and may be released again."""
     _expects_exit = False
     """Whether `__enter__` began it, so that an `__exit__` follows."""
     _task: weakref.ref[Task] | None = None
@@ -111,8 +118,51 @@ class Section:
 
     def release(self) -> Hold | None:
         """End an inner section through its handle. Return what `close` does. May be repeated."""
+        if self.has_ended():
+            self._warn_still_held("this handle's entry has ended already")
+        else:
+            outer = self._outer_sections()
+            # Only a `with` statement is sure to end its entry. Other code may rely on this release.
+            if outer and not any(each.is_paired for each in outer):
+                self._warn_still_held("an inner handle ends only its own entry")
+
+            # A second release through the lock object must not end the caller's block.
+            for each in outer:
+                if each._expects_exit and not self.is_paired:
+                    each.ended_inner = self
+
         # A block stays in the table, or its exit would close an outer section in its place.
         return self._leave_hold() if self._expects_exit else self.close()
+
+    def has_ended(self) -> bool:
+        """Return whether it has left its hold, even if it still awaits its `__exit__`."""
+        return self.hold is not None and self not in self.hold.sections
+
+    def _outer_sections(self) -> list[Section]:
+        """Return the earlier sections of its lock object that still share its hold."""
+        earlier = takewhile(lambda each: each is not self, list(self.table or ()))
+        return [each for each in earlier if each.hold is self.hold and not each.has_ended()]
+
+    def for_release(self) -> Section:
+        """Return what `Lock.release` closes: this section, or a stand-in that spares its block."""
+        if not (self.ended_inner and self.hold and self.hold.is_live()):
+            return self
+
+        self._warn_still_held("this release may repeat that of an inner entry's handle")
+        stand_in = Section()
+        stand_in.table = self.table
+        return stand_in
+
+    def _warn_still_held(self, reason: str) -> None:
+        hold = self.hold
+        if hold and hold.sections and hold.is_live() and reason not in _logged_reasons:
+            _logged_reasons.add(reason)
+            log.warning(
+                "the lock %r stays held until its outer entries end, because %s; "
+                "to free it at once, release the outermost handle",
+                hold.name,
+                reason,
+            )
 
     def _leave_hold(self) -> Hold | None:
         hold = self.hold
