@@ -4,6 +4,9 @@
 //! no other line, since a long queue would cost more than a round trip. So it knows only the ordinary
 //! case, and rejects any other. The client then applies [`Record::release`] itself.
 //!
+//! A claim for another kind of lock can join the queue only by a swap, for which hand-offs would leave
+//! no time. It appends its request first. Readers ignore that line, but it stops the hand-offs.
+//!
 //! [`HandOff::apply`] is the reference for the SQL statement.
 
 use crate::claim::ClaimId;
@@ -84,16 +87,13 @@ impl HandOff {
             }
         }
 
-        let next_in_line = match waiters.find(|claim| *claim != successor) {
-            Some(next) => entries_of(next, other_lines, base)[0]
-                .is_some()
-                .then_some(next),
-            None => Some(self.claim),
-        };
+        let next_in_line = waiters
+            .find(|claim| *claim != successor)
+            .unwrap_or(self.claim);
         Some(HandedOff {
             text: new_text,
             grant: outcome.grants.first().copied(),
-            next_in_line: next_in_line.filter(|_| self.is_hot),
+            next_in_line: self.is_hot.then_some(next_in_line),
         })
     }
 
@@ -103,14 +103,16 @@ impl HandOff {
         })
     }
 
-    /// True if these lines have only waiters and clients, and the holder's client has no other claim.
+    /// True if all waiters want a mutex, and the holder's client has no other claim.
     fn is_ordinary(self, lines: &[&str]) -> bool {
-        let is_known = |line: &&str| line.starts_with(['w', '+', 'i']);
+        let is_plain = |line: &&str| {
+            line.starts_with('i') || mutex_entry_of(line, Instant::from_nanos(0)).is_some()
+        };
         let is_sibling =
             |claim: ClaimId| claim.client() == self.claim.client() && claim != self.claim;
         let appended = lines.iter().filter(|line| line.starts_with('+')).count();
 
-        lines.iter().all(is_known)
+        lines.iter().all(is_plain)
             && !lines
                 .iter()
                 .filter_map(|line| waiter_of(line))
@@ -127,8 +129,11 @@ impl HandOff {
 
 /// True if the waiter's last line alone describes its entry, and that entry can be granted.
 fn is_ready(claim: ClaimId, lines: &[&str], base: Instant, now: Instant) -> bool {
-    let entries: Option<Vec<QueueEntry>> = entries_of(claim, lines, base).into_iter().collect();
-    let Some([earlier @ .., last]) = entries.as_deref() else {
+    let own_lines = lines.iter().filter(|line| waiter_of(line) == Some(claim));
+    let entries: Vec<QueueEntry> = own_lines
+        .filter_map(|line| mutex_entry_of(line, base))
+        .collect();
+    let [earlier @ .., last] = &entries[..] else {
         return false;
     };
 
@@ -137,15 +142,48 @@ fn is_ready(claim: ClaimId, lines: &[&str], base: Instant, now: Instant) -> bool
     earlier.iter().all(is_superseded) && now < last.end && last.end.since(now) >= last.margin
 }
 
-/// Returns what each line of a waiter requests: `None` unless that is a plain mutex.
-fn entries_of(claim: ClaimId, lines: &[&str], base: Instant) -> Vec<Option<QueueEntry>> {
-    let read_entry = |line: &&str| {
-        let entry = read_line(line, base).places.pop()?;
-        (entry.asked.is_none() && entry.permits == 1).then_some(entry)
-    };
+/// Returns the queue entry that a line requests, unless that is not for a plain mutex.
+fn mutex_entry_of(line: &str, base: Instant) -> Option<QueueEntry> {
+    let entry = read_line(line, base).places.pop()?;
+    (entry.asked.is_none() && entry.permits == 1).then_some(entry)
+}
 
-    let own_lines = lines.iter().filter(|line| waiter_of(line) == Some(claim));
-    own_lines.map(read_entry).collect()
+/// Returns the appended requests in `old_text` of the claims that have yet to join the queue of this
+/// mutex by a swap. They belong at the end of the text of `record`, whose times count from `now`.
+pub fn pending_joins(old_text: &str, base: Instant, record: &Record, now: Instant) -> String {
+    let mut lines = String::new();
+    if record.capacity != 1 || record.is_idle() || !old_text.starts_with(MUTEX_HEADER) {
+        return lines;
+    }
+
+    let pending_join = |line: &str| {
+        let fields: Vec<&str> = line.strip_prefix('+')?.split(' ').collect();
+        let [
+            offset,
+            capacity,
+            claim,
+            permits,
+            number,
+            life,
+            margin,
+            delay,
+        ] = fields[..]
+        else {
+            return None;
+        };
+        if capacity == "1" || record.permits_of(claim.parse().ok()?).is_some() {
+            return None;
+        }
+
+        let micros = |field: &str| field.parse().ok().map(Duration::from_micros);
+        let left = (base + micros(offset)? + micros(life)?)
+            .since(now)
+            .as_micros();
+        (left > 0)
+            .then(|| format!("+0 {capacity} {claim} {permits} {number} {left} {margin} {delay}\n"))
+    };
+    lines.extend(old_text.lines().filter_map(pending_join));
+    lines
 }
 
 fn read_line(line: &str, base: Instant) -> Record {
@@ -160,4 +198,38 @@ fn waiter_of(line: &str) -> Option<ClaimId> {
         _ => return None,
     };
     line.split(' ').nth(field)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BASE: Instant = Instant::from_nanos(0);
+
+    #[test]
+    fn only_live_requests_of_absent_claims_stay_pending() {
+        let [holder, mutex, queued, expired, reader] =
+            [1, 2, 3, 4, 5].map(|id| ClaimId::new(id, 0));
+        let text = format!(
+            "1 1\nh {holder} 1 +0 0 900 0 l 0\nw {queued} 1 1 0 900 0 0 1 5\n\
+            +10 1 {mutex} 1 1 600 200 0\n+10 5 {queued} 1 2 600 200 0\n\
+            +10 5 {expired} 1 1 90 30 0\n+20 65536 {reader} 1 3 600 200 7\n"
+        );
+        let record = Record::read(&text, BASE, 1).unwrap();
+        let pending =
+            |record| pending_joins(&text, BASE, record, BASE + Duration::from_micros(100));
+
+        assert_eq!(
+            pending(&record),
+            format!("+0 65536 {reader} 1 3 520 200 7\n")
+        );
+
+        // With its own capacity, the line would count as a queue entry.
+        let shared = Record {
+            capacity: 65536,
+            ..record.clone()
+        };
+        assert_eq!(pending(&shared), "");
+        assert_eq!(pending(&Record::default()), "");
+    }
 }

@@ -109,7 +109,7 @@ fn random_entry(random: &mut Random, serial: u64) -> String {
     let end = random.micros(&[1, 3, 5, 5, 6, 8]);
     let margin = random.micros(&[0, 0, 2]);
     let delay = random.micros(&[0, 0, 2]);
-    let original_request = random.pick(&["", "", "", "", "", "", " 1 5", " ?1 5", " 1 1"]);
+    let original_request = random.usually("", &[" 1 5", " ?1 5", " 1 1"]);
 
     format!("w {claim} 1 {number} 0 {end} {margin} {delay}{original_request}\n")
 }
@@ -119,7 +119,12 @@ fn random_request(random: &mut Random, holder: ClaimId, number: usize) -> String
     let waiter = ClaimId::new(CLIENT, random.pick(&[1, 1, 2, 3, 8]));
     let claim = random.pick(&[waiter, waiter, waiter, waiter, holder]);
     let offset = random.micros(&[0, 1]);
-    let capacity = random.usually(1, &[5, 65536]);
+    // The longest records must not all be rejected for their other kinds.
+    let capacity = if number < 9 {
+        random.usually(1, &[5, 65536])
+    } else {
+        1
+    };
     let number = random.usually(number, &[1, 2]);
     let life = random.micros(&[1, 3, 3, 5, 5, 6, 20]);
     let margin = random.micros(&[0, 0, 2]);

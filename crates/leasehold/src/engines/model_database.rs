@@ -398,6 +398,7 @@ impl RecordStore for SimulatedDatabase {
     const NAME: &'static str = "simulated";
     const HAS_CHEAP_CONFLICTS: bool = true;
     const HAS_COSTLY_EDITS: bool = true;
+    const HANDS_OFF_MUTEXES: bool = true;
     const CAN_ARBITRATE_FALLBACK: bool = true;
 
     fn notifies(&self) -> bool {

@@ -3,6 +3,7 @@
 use crate::support::{MS, SECOND, run_checked};
 use leasehold_sim::{
     Control, Fault, FaultKind, Host, Job, LockKind, LockOptions, Scenario, StoreKind, run,
+    run_overloaded,
 };
 use std::time::Duration;
 
@@ -519,4 +520,36 @@ fn pause_during_a_poll_does_not_shorten_the_stored_lease() {
             assert!(run_checked(&scenario).attempts[1].granted().is_some());
         }
     }
+}
+
+/// A reader can join the queue of a mutex only by a swap, which needs a round trip without writes.
+#[test]
+fn hand_offs_do_not_keep_a_reader_out() {
+    let mut waits: Vec<Duration> = (0..5).map(wait_of_a_reader).collect();
+
+    waits.sort();
+    assert!(waits[waits.len() / 2] < SECOND, "{waits:?}");
+}
+
+fn wait_of_a_reader(seed: u64) -> Duration {
+    let mut scenario = Scenario::new(StoreKind::Database, ROUND_TRIP);
+    scenario.seed = seed;
+    for client in 0..4 {
+        let round = |number| Job {
+            follows_previous: number > 0,
+            latest_start: SECOND * 3,
+            ..Job::new(LockKind::Mutex, SECOND + MS * client, MS)
+        };
+        scenario.add_host(Host::default(), (0..60).map(round));
+    }
+    scenario.add_host(
+        Host::default(),
+        [Job::new(LockKind::Read, SECOND * 3 / 2, MS)],
+    );
+
+    let history = run_overloaded(&scenario);
+
+    assert_eq!(history.violations, []);
+    let reader = history.attempts.last().unwrap();
+    reader.granted().unwrap() - reader.started.unwrap()
 }

@@ -149,6 +149,7 @@ impl RecordStore for Postgres {
     const NAME: &'static str = "postgres";
     const HAS_CHEAP_CONFLICTS: bool = true;
     const HAS_COSTLY_EDITS: bool = true;
+    const HANDS_OFF_MUTEXES: bool = true;
     const CAN_ARBITRATE_FALLBACK: bool = true;
     const TIMELINE_MARKER: &'static str = sql::TIMELINE_MARKER;
     const MAX_POLL_SIZE: usize = MAX_BATCH_SIZE;

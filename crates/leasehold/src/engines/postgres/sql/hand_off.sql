@@ -18,13 +18,12 @@ WITH old AS (
       SELECT owner FROM lines WHERE kind IN ('w', '+') AND owner <> $2 ORDER BY position LIMIT 1) AS successor
     FROM old) AS first
 ), requests AS MATERIALIZED (
-  -- The lines of the first two waiters. A plain one requests a mutex.
-  SELECT position, owner, field[CASE kind WHEN '+' THEN 5 ELSE 4 END]::int8 AS number,
-    field[6]::int8 + CASE kind WHEN '+' THEN field[1]::int8 ELSE 0 END AS until, field[7]::int8 AS margin, field[8] AS delay,
-    CASE kind WHEN '+' THEN field[2] = '1' AND field[4] = '1' ELSE field[3] = '1' AND field[9] IS NULL END AS is_plain
-  FROM queue, lines, string_to_array(line, ' ') AS field WHERE kind IN ('w', '+') AND owner IN (successor, next)
+  -- The lines of the first waiter.
+  SELECT position, field[CASE kind WHEN '+' THEN 5 ELSE 4 END]::int8 AS number,
+    field[6]::int8 + CASE kind WHEN '+' THEN field[1]::int8 ELSE 0 END AS until, field[7]::int8 AS margin, field[8] AS delay
+  FROM queue, lines, string_to_array(line, ' ') AS field WHERE kind IN ('w', '+') AND owner = successor
 ), entry AS MATERIALIZED (
-  SELECT * FROM queue, requests WHERE owner = successor ORDER BY position DESC LIMIT 1
+  SELECT * FROM queue, requests ORDER BY position DESC LIMIT 1
 ), put AS (
   UPDATE {schema}.lock SET
     version = nextval('{schema}.version'),
@@ -38,20 +37,21 @@ WITH old AS (
     AND (
       SELECT count(*) FILTER (WHERE kind = '+') <= $4 AND bool_and(CASE
         WHEN position = 1 THEN split_part(line, ' ', 8) = 'l' AND now < split_part(line, ' ', 6)::int8
-        WHEN kind IN ('w', '+') THEN owner = $2 OR NOT starts_with(owner, left($2, 16))
+        WHEN kind <> 'i' AND owner <> $2 AND starts_with(owner, left($2, 16)) THEN false
+        WHEN kind = 'w' THEN split_part(line, ' ', 3) = '1' AND split_part(line, ' ', 9) = ''
+        WHEN kind = '+' THEN split_part(line, ' ', 2) = '1' AND split_part(line, ' ', 4) = '1'
         ELSE kind = 'i' END)
       FROM lines)
     AND NOT EXISTS (
-      SELECT FROM entry AS last JOIN requests AS any_line USING (owner)
-      WHERE (any_line.is_plain AND last.now < any_line.until AND last.until - last.now >= last.margin
+      SELECT FROM entry AS last, requests AS any_line
+      WHERE (last.now < any_line.until AND last.until - last.now >= last.margin
         AND (any_line.number < last.number OR any_line.position = last.position)) IS NOT TRUE)
   RETURNING version, next)
 SELECT true, version, 0::int8, 0::int8, ''::text, version + 0 * (
     SELECT count(pg_notify('leasehold_' || left(claim, 16), message)) FROM (
       SELECT successor, concat_ws(' ', 'g', successor, number, put.version) FROM entry
       UNION ALL
-      SELECT next, concat_ws(' ', 'n', next, 0)
-      WHERE $3 AND {may_extend} AND (SELECT is_plain FROM requests WHERE owner = next ORDER BY position LIMIT 1)
+      SELECT next, concat_ws(' ', 'n', next, 0) WHERE $3 AND {may_extend} AND next IS NOT NULL
     ) AS n(claim, message)),
   $3 AND {may_extend} AND next IS NULL
   FROM put

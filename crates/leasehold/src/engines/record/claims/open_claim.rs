@@ -115,6 +115,13 @@ impl OpenClaim {
         matches!(self.known_record, Some(KnownRecord::Contended(_)))
     }
 
+    pub(crate) fn contended_record(&self) -> Option<&CachedRecord> {
+        match &self.known_record {
+            Some(KnownRecord::Contended(record)) => Some(record),
+            _ => None,
+        }
+    }
+
     pub(crate) fn set_contended_record(&mut self, record: CachedRecord) {
         self.known_record = Some(KnownRecord::Contended(Box::new(record)));
     }

@@ -17,9 +17,9 @@ use super::edits::EditOutcome;
 use super::locks::Locks;
 use crate::engine::{Operation, Reply, Request};
 use crate::engines::record::claims::{CachedRecord, OpenClaim, Stage};
-use crate::engines::record::store::{EditSupport, Notification, RecordStore, Write};
+use crate::engines::record::store::{EditSupport, Notification, RecordStore, Stored, Write};
 use crate::error::Error;
-use leasehold_core::hand_off::HandOff;
+use leasehold_core::hand_off::{HandOff, pending_joins};
 use leasehold_core::table::Record;
 use leasehold_core::{ClaimId, Instant, ReleaseMode, ReleaseReply, ResourceName};
 use std::time::Duration;
@@ -31,14 +31,10 @@ const PLAIN_RELEASE: Operation = Operation::Release(ReleaseMode::Own {
 impl<S: RecordStore> Locks<S> {
     /// Tries a hand-off for the first request. If the store rejects it, it has served as the read.
     pub(super) async fn hand_off(&self, requests: &[Request]) -> Result<EditOutcome, Error> {
-        if !self.may_hand_off(requests) {
+        let Some(hand_off) = self.plan_hand_off(requests) else {
             return Ok(EditOutcome::NotSent);
-        }
-        let release = &requests[0];
-        let hand_off = HandOff {
-            claim: release.claim,
-            is_hot: self.is_hot(release),
         };
+        let release = &requests[0];
 
         let sent_at = self.runtime.now();
         let write = self.store.hand_off(&release.resource, hand_off).await?;
@@ -57,25 +53,57 @@ impl<S: RecordStore> Locks<S> {
         })
     }
 
-    /// True if the first request releases a mutex that was granted from the queue, and the store
-    /// will probably accept that as a hand-off.
-    fn may_hand_off(&self, requests: &[Request]) -> bool {
+    /// Returns the hand-off for a first request that releases a mutex which was granted from the
+    /// queue, if the store will probably accept it.
+    fn plan_hand_off(&self, requests: &[Request]) -> Option<HandOff> {
         let release = &requests[0];
         let is_contended_release = release.operation == PLAIN_RELEASE
             && release.want.capacity() == 1
             && self.pushed_at(release.claim).is_some();
-        if !is_contended_release || self.edit_support == EditSupport::None {
-            return false;
+        if !self.hands_off() || !is_contended_release || self.may_overtake_claim(requests) {
+            return None;
         }
 
-        // The store rejects a hand-off if the client has another claim in the record.
+        let hand_off = HandOff {
+            claim: release.claim,
+            is_hot: self.is_hot(release),
+        };
+        (!self.expects_rejection(hand_off, requests)).then_some(hand_off)
+    }
+
+    fn hands_off(&self) -> bool {
+        S::HANDS_OFF_MUTEXES && self.edit_support != EditSupport::None
+    }
+
+    /// A rejection would cost a round trip if this client knows the record, and need not read it.
+    fn expects_rejection(&self, hand_off: HandOff, requests: &[Request]) -> bool {
+        let name = &requests[0].resource;
+        let claims = self.claims.open();
+        let locks = self.claims.locks();
+
         let is_pending = |claim| requests.iter().any(|request| request.claim == claim);
-        let has_other_claims = !self
-            .claims
-            .locks()
-            .claims_of(&release.resource)
-            .all(is_pending);
-        !has_other_claims && !self.may_overtake_claim(requests)
+        if !locks.claims_of(name).all(is_pending) {
+            return true;
+        }
+
+        let remembered = claims
+            .get(&hand_off.claim)
+            .and_then(OpenClaim::contended_record);
+        let known = remembered.or_else(|| locks.cached(name, self.runtime.now()));
+        known.is_some_and(|CachedRecord { stored, .. }| {
+            hand_off
+                .apply(&stored.text, stored.time_base, stored.now)
+                .is_none()
+        })
+    }
+
+    /// Returns the lines that a swap of `old` must keep, so that hand-offs stay off until the claims
+    /// for other kinds of lock have joined the queue.
+    pub(super) fn pending_joins(&self, record: &Record, old: &Stored) -> String {
+        if !self.hands_off() {
+            return String::new();
+        }
+        pending_joins(&old.text, old.time_base, record, old.now)
     }
 
     /// When the notification of this claim's grant arrived, if there was one.

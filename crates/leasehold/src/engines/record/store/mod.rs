@@ -59,6 +59,9 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     /// claims is worth it.
     const HAS_COSTLY_EDITS: bool = false;
 
+    /// True if the store implements [`hand_off`](RecordStore::hand_off).
+    const HANDS_OFF_MUTEXES: bool = false;
+
     /// True if tokens increase across all locks, and not only from grant to grant of one lock.
     const ONE_TOKEN_ORDER: bool = true;
 
@@ -174,7 +177,7 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     /// Does what [`HandOff::apply`] does, and notifies the claims that its result names. Returns
     /// [`Write::Conflict`] if the store has rejected it.
     ///
-    /// `None` if nothing was sent, because the store cannot do that, or no connection was free.
+    /// `None` if nothing was sent, because no connection was free.
     fn hand_off(
         &self,
         _: &ResourceName,
