@@ -376,8 +376,8 @@ struct MysqlOpener {
     writes_lock_table: AtomicBool,
 }
 
-/// A client without work for this long closes its connections, since their pings would keep a
-/// database from scaling to zero. Without pings, the server would soon close them anyway.
+/// A client without work for this long stops its pings, which would keep a database from scaling
+/// to zero.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(300);
 
 impl Opener for MysqlOpener {

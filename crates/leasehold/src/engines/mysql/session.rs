@@ -28,7 +28,8 @@ const WATCH_DELAY: Duration = Duration::from_secs(1);
 pub(super) struct Session {
     pub(super) settings: ServerSettings,
     requests: mpsc::UnboundedSender<Request>,
-    /// When the server last responded, by a clock that counts suspend.
+    /// When the server last responded, by a clock that counts suspend. It is in the far future while
+    /// `IDLE_TIMEOUT` does not apply.
     last_used: Arc<Mutex<Instant>>,
     runtime: Runtime,
 }
@@ -78,8 +79,8 @@ impl Query {
 }
 
 impl Session {
-    /// Returns the handle, and the task that serves it until the connection becomes unusable, or
-    /// a ping is due and `needs_pings` is false.
+    /// Returns the handle, and the task that serves it until the connection becomes unusable. That
+    /// task sends no pings while `needs_pings` is false.
     pub(super) fn new(
         conn: Conn,
         settings: ServerSettings,
@@ -174,12 +175,17 @@ impl Connection {
         runtime: Runtime,
     ) {
         loop {
-            let is_usable = match self.next_request(&mut inbox).await {
+            let mut next = self.next_request(&mut inbox).await;
+            if next.is_none() && !needs_pings() {
+                *last_used.locked() = Instant::FAR;
+                next = Some(self.wait_without_pings(&mut inbox).await);
+            }
+
+            let is_usable = match next {
                 // The caller has given up, so its query must not take effect later.
                 Some(Some((_, reply))) if reply.is_closed() => continue,
                 Some(Some((query, reply))) => self.respond(query, reply).await,
                 Some(None) => false,
-                None if !needs_pings() => false,
                 None => {
                     matches!(
                         Runtime::timeout(PING_INTERVAL, self.conn.ping()).await,
@@ -204,18 +210,54 @@ impl Connection {
             return Some(received);
         }
 
-        // A server speaks unasked only to close the connection. The ping then fails, and not the
-        // next request.
-        #[cfg(target_os = "linux")]
-        let closed = super::socket::readable(&self.conn, self.address);
-        #[cfg(not(target_os = "linux"))]
-        let closed = std::future::pending::<()>();
-
         let received = Runtime::timeout(PING_INTERVAL.saturating_sub(WATCH_DELAY), inbox.recv());
+        let Some(closed) = self.watch_socket() else {
+            return received.await;
+        };
+
+        // If the server closes the connection, the ping fails, and not the next request.
         match select(pin!(closed), pin!(received)).await {
             Either::Left(_) => None,
             Either::Right((received, _)) => received,
         }
+    }
+
+    /// Keeps the connection for as long as the server's own timeout allows, since the URL's password
+    /// may have expired by the next call. `None` if the connection must be closed, as it must if its
+    /// end would go unnoticed.
+    async fn wait_without_pings(
+        &mut self,
+        inbox: &mut mpsc::UnboundedReceiver<Request>,
+    ) -> Option<Request> {
+        self.set_wait_timeout("DEFAULT").await?;
+
+        let closed = self.watch_socket()?;
+        let request = match select(pin!(closed), pin!(inbox.recv())).await {
+            Either::Left(_) => return None,
+            Either::Right((request, _)) => request?,
+        };
+
+        self.set_wait_timeout(&IDLE_TIMEOUT.as_secs().to_string())
+            .await?;
+        Some(request)
+    }
+
+    async fn set_wait_timeout(&mut self, value: &str) -> Option<()> {
+        let sql = format!("SET SESSION wait_timeout = {value}");
+        Runtime::timeout(PING_INTERVAL, self.conn.query_drop(sql))
+            .await?
+            .ok()
+    }
+
+    /// Completes when the server closes the connection: it speaks unasked for no other reason.
+    #[cfg(target_os = "linux")]
+    fn watch_socket(&self) -> Option<impl Future<Output = ()> + use<>> {
+        super::socket::readable(&self.conn, self.address)
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn watch_socket(&self) -> Option<std::future::Pending<()>> {
+        None
     }
 
     /// Returns false if the connection must be closed.
@@ -291,18 +333,21 @@ impl Connection {
     }
 }
 
-#[cfg(all(test, unix, feature = "_servers"))]
+#[cfg(all(test, target_os = "linux", feature = "_servers"))]
 mod tests {
     use super::*;
     use leasehold_testkit::mysql::MysqlServer;
 
-    /// Returns true if the connection is still open after its first ping was due.
-    async fn outlives_ping(server: &MysqlServer, needs_pings: bool) -> bool {
+    /// Returns a session whose first ping was due a moment ago, and whose server waits for 4 s.
+    async fn idle_session(server: &MysqlServer, needs_pings: bool) -> Session {
         let runtime = Runtime::with_thread("session").unwrap();
         let address = SocketAddr::from(([127, 0, 0, 1], server.port()));
         let url = server.url("mysql") + "?prefer_socket=false";
         let mut conn = Conn::from_url(url).await.unwrap();
         let settings = ServerSettings::read(&mut conn, address).await.unwrap();
+        conn.query_drop("SET SESSION wait_timeout = 4")
+            .await
+            .unwrap();
         let (session, io_task) =
             Session::new(conn, settings, String::new(), move || needs_pings, &runtime);
         tokio::spawn(io_task);
@@ -316,14 +361,30 @@ mod tests {
         tokio::time::sleep(Duration::from_millis(10)).await;
 
         runtime.stop();
-        session.run("SELECT 1", Vec::new()).await.is_ok()
+        session
+    }
+
+    async fn read_number(session: &Session, sql: &str, column: usize) -> u64 {
+        let results = session.run_script(vec![sql.to_owned()]).await;
+        results.ok().unwrap()[0].rows[0].get(column).unwrap()
     }
 
     #[tokio::test]
-    async fn connection_without_need_for_pings_is_closed() {
+    async fn connection_without_need_for_pings_stays_open_silently() {
         let server = MysqlServer::start();
+        let pings = "SHOW SESSION STATUS LIKE 'Com_admin_commands'";
 
-        assert!(outlives_ping(&server, true).await);
-        assert!(!outlives_ping(&server, false).await);
+        let busy = idle_session(&server, true).await;
+        assert_eq!(read_number(&busy, pings, 1).await, 1);
+
+        let idle = idle_session(&server, false).await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+
+        assert!(!idle.has_expired());
+        assert_eq!(read_number(&idle, pings, 1).await, 0);
+        assert_eq!(
+            read_number(&idle, "SELECT @@wait_timeout", 0).await,
+            IDLE_TIMEOUT.as_secs()
+        );
     }
 }

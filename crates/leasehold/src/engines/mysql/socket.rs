@@ -14,18 +14,13 @@ pub(super) fn limit_retransmissions(conn: &Conn, peer: SocketAddr) {
 }
 
 /// Completes when the server sends something or closes the connection. The driver notices that only
-/// at its next request. Never completes if the socket is not found.
-pub(super) fn readable(conn: &Conn, peer: SocketAddr) -> impl Future<Output = ()> + use<> {
+/// at its next request. `None` if the socket is not found.
+pub(super) fn readable(conn: &Conn, peer: SocketAddr) -> Option<impl Future<Output = ()> + use<>> {
     // The runtime accepts each descriptor only once, and the driver has registered its own.
-    let copy = find_socket(conn, peer).and_then(|socket| socket.try_clone_to_owned().ok());
-    let socket = copy.and_then(|copy| TcpStream::from_std(copy.into()).ok());
+    let copy = find_socket(conn, peer)?.try_clone_to_owned().ok()?;
+    let socket = TcpStream::from_std(copy.into()).ok()?;
 
-    async move {
-        match socket {
-            Some(socket) => drop(socket.peek(&mut [0]).await),
-            None => std::future::pending().await,
-        }
-    }
+    Some(async move { drop(socket.peek(&mut [0]).await) })
 }
 
 /// The driver neither accepts a socket nor exposes its own. Only its `Debug` output shows the
