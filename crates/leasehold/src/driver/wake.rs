@@ -25,13 +25,16 @@ impl Driver {
         };
 
         let started = self.runtime.now();
-        let _ = attempt.await;
+        let min_timeout = match attempt.await {
+            Ok(()) => MIN_WAIT_TIMEOUT,
+            Err(_) => Duration::ZERO,
+        };
         let elapsed = self.runtime.now().since(started);
 
         let rest = |timeout: Duration| {
             timeout
                 .saturating_sub(elapsed)
-                .max(timeout.min(MIN_WAIT_TIMEOUT))
+                .max(timeout.min(min_timeout))
         };
         match limit {
             WaitLimit::For(timeout) => WaitLimit::For(rest(timeout)),

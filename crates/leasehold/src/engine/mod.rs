@@ -193,7 +193,7 @@ pub trait Engine: Send + Sync + fmt::Debug {
     }
 
     /// Reconnects if this engine has left its connection closed for lack of work. The future
-    /// completes after one attempt, whatever its result. `None` if there is nothing to wait for.
+    /// has the result of one attempt. `None` if there is nothing to wait for.
     #[doc(hidden)]
     fn wake(&self) -> Option<EngineFuture<()>> {
         None

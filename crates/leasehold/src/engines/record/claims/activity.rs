@@ -24,8 +24,10 @@ struct State {
     access_until: Instant,
     /// The connections that are asleep, or in their first attempt since.
     sleepers: usize,
-    /// The calls that wait for those attempts, in arrival order. Dropping a sender ends its wait.
-    callers: Vec<oneshot::Sender<()>>,
+    /// The connections that are up.
+    connections: usize,
+    /// The calls that wait for those attempts, in arrival order. Each learns whether one succeeded.
+    callers: Vec<oneshot::Sender<bool>>,
 }
 
 impl Activity {
@@ -37,6 +39,7 @@ impl Activity {
                 used_at: now,
                 access_until: now,
                 sleepers: 0,
+                connections: 0,
                 callers: Vec::new(),
             }),
             used: Notify::new(),
@@ -60,19 +63,19 @@ impl Activity {
         self.state.locked().access_until = self.runtime.now() + duration;
     }
 
-    /// Wakes the connections, and returns a future that completes once each has made an attempt.
-    /// `None` if none is asleep.
-    pub(crate) fn wake(&self) -> Option<impl Future<Output = ()> + use<>> {
+    /// Wakes the connections. The future yields true once one is up, or false once each has failed.
+    /// `None` if none is asleep, or another one can carry the call.
+    pub(crate) fn wake(&self) -> Option<impl Future<Output = bool> + use<>> {
         self.record_use();
 
         let mut state = self.state.locked();
-        if state.sleepers == 0 {
+        if state.sleepers == 0 || state.connections > 0 {
             return None;
         }
 
         let (sender, attempted) = oneshot::channel();
         state.callers.push(sender);
-        Some(async { attempted.await.unwrap_or(()) })
+        Some(async { attempted.await.unwrap_or(false) })
     }
 
     pub(super) fn idle_time(&self) -> Duration {
@@ -83,6 +86,16 @@ impl Activity {
 
         let worked_until = state.used_at.max(state.access_until);
         self.runtime.now().since(worked_until)
+    }
+
+    /// Records that a connection has come up, or has ended.
+    pub(crate) fn set_connected(&self, is_connected: bool) {
+        let mut state = self.state.locked();
+        if is_connected {
+            state.connections += 1;
+        } else {
+            state.connections -= 1;
+        }
     }
 
     /// Counts a connection as asleep until the result is dropped.
@@ -113,7 +126,8 @@ impl Drop for Sleeper<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state.locked();
         state.sleepers -= 1;
-        if state.sleepers > 0 {
+        let is_connected = state.connections > 0;
+        if state.sleepers > 0 && !is_connected {
             return;
         }
 
@@ -121,6 +135,47 @@ impl Drop for Sleeper<'_> {
         state.used_at = self.0.runtime.now();
         let callers = std::mem::take(&mut state.callers);
         drop(state);
-        drop(callers);
+
+        for caller in callers {
+            // The call may have been cancelled.
+            let _ = caller.send(is_connected);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    #[test]
+    fn call_waits_only_for_the_first_connection() {
+        let runtime = Runtime::with_thread("activity").unwrap();
+        let activity = Activity::new(&runtime);
+        let [first, _second] = [(); 2].map(|()| activity.add_sleeper());
+        let mut call = Box::pin(activity.wake().unwrap());
+        assert_eq!(call.as_mut().now_or_never(), None);
+
+        activity.set_connected(true);
+        drop(first);
+
+        assert_eq!(call.now_or_never(), Some(true));
+        assert!(activity.wake().is_none());
+        runtime.stop();
+    }
+
+    #[test]
+    fn call_learns_that_every_attempt_has_failed() {
+        let runtime = Runtime::with_thread("activity").unwrap();
+        let activity = Activity::new(&runtime);
+        let [first, second] = [(); 2].map(|()| activity.add_sleeper());
+        let mut call = Box::pin(activity.wake().unwrap());
+
+        drop(first);
+        assert_eq!(call.as_mut().now_or_never(), None);
+        drop(second);
+
+        assert_eq!(call.now_or_never(), Some(false));
+        runtime.stop();
     }
 }

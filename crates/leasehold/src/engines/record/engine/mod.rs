@@ -202,8 +202,10 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
     fn wake(&self) -> Option<EngineFuture<()>> {
         let attempt = self.shared.locks.claims.activity.wake()?;
         Some(Box::pin(async {
-            attempt.await;
-            Ok(())
+            if attempt.await {
+                return Ok(());
+            }
+            Err(closed_error::<S>())
         }))
     }
 

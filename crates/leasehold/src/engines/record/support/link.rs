@@ -270,6 +270,7 @@ impl<O: Opener> Reconnector<O> {
             match opened.unwrap_or_else(|| Err(timed_out())) {
                 Ok((session, io_task)) => {
                     self.state.send_replace(State::Up(Arc::new(session)));
+                    self.claims.activity.set_connected(true);
                     drop(sleeper);
 
                     // Make the claims repeat their requests. None is still pending on the old
@@ -282,6 +283,7 @@ impl<O: Opener> Reconnector<O> {
 
                     let opened_at = self.runtime.now();
                     self.serve(io_task).await;
+                    self.claims.activity.set_connected(false);
                     self.state.send_replace(State::Opening);
 
                     let uptime = self.runtime.now().since(opened_at);
