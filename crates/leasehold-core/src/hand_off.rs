@@ -179,8 +179,12 @@ pub fn pending_joins(old_text: &str, base: Instant, record: &Record, now: Instan
         let left = (base + micros(offset)? + micros(life)?)
             .since(now)
             .as_micros();
-        (left > 0)
-            .then(|| format!("+0 {capacity} {claim} {permits} {number} {left} {margin} {delay}\n"))
+        if left == 0 {
+            return None;
+        }
+        Some(format!(
+            "+0 {capacity} {claim} {permits} {number} {left} {margin} {delay}\n"
+        ))
     };
     lines.extend(old_text.lines().filter_map(pending_join));
     lines

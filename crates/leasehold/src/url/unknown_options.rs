@@ -38,8 +38,11 @@ pub(super) fn strip_unknown_options(text: &str, warnings: &mut Vec<String>) -> S
             url.address.contains('#') || earlier.iter().any(|text| text.contains('#'));
         let follows_password = earlier.last().is_some_and(|previous| is_password(previous));
 
-        let name = harmless_name(option, scheme).filter(|_| !is_in_fragment && !follows_password);
-        let Some(name) = name else {
+        if is_in_fragment || follows_password {
+            kept.push(option);
+            continue;
+        }
+        let Some(name) = harmless_name(option, scheme) else {
             kept.push(option);
             continue;
         };

@@ -42,7 +42,13 @@ impl HttpPool {
 
         let unusable =
             |error| Error::config("the settings for HTTP cannot be used").caused_by(error);
-        let resolver = Resolver::new(route.host.clone().filter(|_| route.proxy.is_none()));
+        // With a proxy, the only name to resolve is the proxy's own.
+        let fixed_host = if route.proxy.is_some() {
+            None
+        } else {
+            route.host.clone()
+        };
+        let resolver = Resolver::new(fixed_host);
         let builder = Client::builder().dns_resolver(resolver.clone());
         let builder = match (&route.proxy, &route.host) {
             (Some(proxy), _) => builder.proxy(Proxy::all(proxy.clone()).map_err(unusable)?),

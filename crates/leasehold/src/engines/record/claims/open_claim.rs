@@ -112,7 +112,7 @@ impl OpenClaim {
     }
 
     pub(crate) fn has_contended_record(&self) -> bool {
-        matches!(self.known_record, Some(KnownRecord::Contended(_)))
+        self.contended_record().is_some()
     }
 
     pub(crate) fn contended_record(&self) -> Option<&CachedRecord> {
