@@ -525,10 +525,9 @@ fn pause_during_a_poll_does_not_shorten_the_stored_lease() {
 /// A reader can join the queue of a mutex only by a swap, which needs a round trip without writes.
 #[test]
 fn hand_offs_do_not_keep_a_reader_out() {
-    let mut waits: Vec<Duration> = (0..5).map(wait_of_a_reader).collect();
+    let waits: Vec<Duration> = (0..5).map(wait_of_a_reader).collect();
 
-    waits.sort();
-    assert!(waits[waits.len() / 2] < SECOND, "{waits:?}");
+    assert!(waits.iter().all(|wait| *wait < SECOND), "{waits:?}");
 }
 
 fn wait_of_a_reader(seed: u64) -> Duration {

@@ -17,10 +17,11 @@ use super::edits::EditOutcome;
 use super::locks::Locks;
 use crate::engine::{Operation, Reply, Request};
 use crate::engines::record::claims::{CachedRecord, OpenClaim, Stage};
+use crate::engines::record::store::text;
 use crate::engines::record::store::{EditSupport, Notification, RecordStore, Stored, Write};
 use crate::error::Error;
 use leasehold_core::hand_off::{HandOff, pending_joins};
-use leasehold_core::table::Record;
+use leasehold_core::table::{HoldEntry, Record};
 use leasehold_core::{ClaimId, Instant, ReleaseMode, ReleaseReply, ResourceName};
 use std::time::Duration;
 
@@ -68,7 +69,10 @@ impl<S: RecordStore> Locks<S> {
             claim: release.claim,
             is_hot: self.is_hot(release),
         };
-        (!self.expects_rejection(hand_off, requests)).then_some(hand_off)
+        if self.expects_rejection(hand_off, requests) {
+            return None;
+        }
+        Some(hand_off)
     }
 
     fn hands_off(&self) -> bool {
@@ -95,6 +99,19 @@ impl<S: RecordStore> Locks<S> {
                 .apply(&stored.text, stored.time_base, stored.now)
                 .is_none()
         })
+    }
+
+    /// True if `stored`, to which this request was appended, is a hot mutex, and the request is for
+    /// another kind of lock.
+    pub(super) fn stops_hand_offs(&self, request: &Request, stored: &Stored) -> bool {
+        if !self.hands_off() || request.want.capacity() == 1 {
+            return false;
+        }
+
+        let is_new =
+            |hold: &HoldEntry| stored.now.since(hold.since) <= request.terms.max_extension_age();
+        text::read(stored)
+            .is_ok_and(|record| record.capacity == 1 && record.holds.iter().any(is_new))
     }
 
     /// Returns the lines that a swap of `old` must keep, so that hand-offs stay off until the claims
