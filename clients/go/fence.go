@@ -30,16 +30,23 @@ const (
 // A test compares these statements with those of the Rust library.
 const (
 	// A holder may write if its token is larger than the stored one, or if the row has its own token
-	// and claim. For any other holder, both statements store the token 0, which violates the table's
-	// CHECK constraint, so they fail.
+	// and claim. For any other holder, both statements store a token below 1, which violates the
+	// table's CHECK constraint, so they fail.
 	postgresWrite = `INSERT INTO leasehold_fence AS newest (resource, token, claim) VALUES ($1, $2, $3)
 ON CONFLICT (resource) DO UPDATE SET claim = excluded.claim, token = CASE
   WHEN newest.token < excluded.token OR (newest.token = excluded.token AND newest.claim = excluded.claim) THEN excluded.token
   ELSE 0 END`
 
+	// If the database ignores the constraint, a second write of a stale holder's row overflows, with
+	// the constraint's name in the error.
 	mysqlWrite = `INSERT INTO leasehold_fence (resource, token, claim) VALUES (?, ?, ?)
 ON DUPLICATE KEY UPDATE
-  token = IF(token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim)), VALUES(token), 0),
+  token = CASE
+    WHEN token = -VALUES(token) AND claim = VALUES(claim)
+      THEN LENGTH(CONCAT('a_newer_holder' '_has_written', token)) * 9223372036854775807
+    WHEN token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim))
+      THEN VALUES(token)
+    ELSE -VALUES(token) END,
   claim = VALUES(claim)`
 )
 
@@ -70,7 +77,7 @@ func (h *Hold) FencePostgres(ctx context.Context, tx Tx) error {
 	return h.fence(Postgres, withContext(ctx, tx.ExecContext))
 }
 
-// FenceMySQL is [Hold.FencePostgres] for MySQL 8.0.16 or newer, and MariaDB.
+// FenceMySQL is [Hold.FencePostgres] for MySQL and MariaDB.
 func (h *Hold) FenceMySQL(ctx context.Context, tx Tx) error {
 	return h.fence(MySQL, withContext(ctx, tx.ExecContext))
 }
@@ -134,8 +141,9 @@ func (h *Hold) fence(database Database, exec ExecFunc) error {
 // writeStatement spells the texts in hex, so that nothing in them can pass for a quote or a placeholder.
 func writeStatement(database Database, name string, token uint64, claim string) string {
 	if database == MySQL {
-		values := fmt.Sprintf("X'%x', %d, _ascii X'%x'", name, token, claim)
-		return strings.Replace(mysqlWrite, "?, ?, ?", values, 1)
+		// The second row rejects a stale holder if the database ignores CHECK.
+		row := fmt.Sprintf("(X'%x', %d, _ascii X'%x')", name, token, claim)
+		return strings.Replace(mysqlWrite, "(?, ?, ?)", row+", "+row, 1)
 	}
 
 	// Earlier releases passed the name as a parameter, which the server decodes with the client's

@@ -21,7 +21,7 @@ type Database string
 // The databases that can be fenced.
 const (
 	Postgres Database = "postgres"
-	MySQL    Database = "mysql" // 8.0.16 or newer, or MariaDB
+	MySQL    Database = "mysql" // also MariaDB
 )
 
 // An ExecFunc executes a statement without parameters in your transaction, and returns its error.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
@@ -11,6 +12,7 @@ from typing import Any
 import psycopg
 import pytest
 
+from builds import CLIENTS
 from leasehold_lock import Database, Fence, Held, InvalidRequest, Locks, Lost, _protocol
 from leasehold_lock._fence_steps import rewrite_on_mysql
 from orms.bank import LARGEST_TOKEN, Bank
@@ -210,6 +212,20 @@ def two_fences_may_run_at_once(teller: Teller, bank: Bank) -> None:
 
 @cases()
 def test_a_layer_plays_every_scenario(
+    case: tuple[Layer, str], command: list[str], bank: Bank, url: str, subtests: Any
+) -> None:
+    play_every_scenario(case, command, bank, url, subtests)
+
+
+@cases(lambda _layer, server: server == "mariadb")
+def test_a_layer_plays_every_scenario_without_checks(
+    case: tuple[Layer, str], command: list[str], bank: Bank, url: str, subtests: Any
+) -> None:
+    with bank.ignoring_checks():
+        play_every_scenario(case, command, bank, url, subtests)
+
+
+def play_every_scenario(
     case: tuple[Layer, str], command: list[str], bank: Bank, url: str, subtests: Any
 ) -> None:
     layer, server = case
@@ -533,6 +549,41 @@ def test_python_warns_of_a_repeated_fence_only_if_stale(
         cursor.execute("SELECT token FROM leasehold_fence")
         assert cursor.fetchone() == (held.token + 1,)
         assert "do not catch its errors" in caplog.text
+
+
+def test_python_rejection_without_checks_undoes_only_the_fence_on_mariadb(
+    url_of: UrlOf, held: Held, caplog: pytest.LogCaptureFixture
+) -> None:
+    bank = Bank(url_of("mariadb"))
+
+    with bank.ignoring_checks(), closing(bank.connect()) as connection:
+        cursor = connection.cursor()
+        cursor.execute("BEGIN")
+        held.fence("mysql", cursor.execute)
+        held.fence("mysql", cursor.execute)
+        cursor.execute("UPDATE leasehold_fence SET token = token + 1, claim = 'newer'")
+
+        with pytest.raises(Lost):
+            held.fence("mysql", cursor.execute)
+        cursor.execute("COMMIT")
+
+        assert bank.tokens()[LOCK] == held.token + 1
+    assert FUNCTION_WARNING not in caplog.text
+
+
+def test_the_guide_tells_whether_mariadb_enforces_checks(url_of: UrlOf) -> None:
+    guide = (CLIENTS.parent / "docs/guides/fencing.md").read_text()
+    (query,) = re.findall(r"```sql\n(BEGIN;.*?)```", guide, re.DOTALL)
+    bank = Bank(url_of("mariadb"))
+    bank.reset()
+
+    with pytest.raises(Exception, match="a_newer_holder_has_written"):
+        bank.query(*query.splitlines())
+
+    with bank.ignoring_checks():
+        before = bank.tokens()
+        bank.query(*query.splitlines())
+        assert bank.tokens() == before
 
 
 def test_python_interrupted_rewrite_admits_no_older_holder(url_of: UrlOf) -> None:

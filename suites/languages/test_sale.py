@@ -214,7 +214,7 @@ def run_shell_recipe(postgres: SqlStore, lock_server: LockServer) -> int:
 def test_the_shell_recipe_rejects_a_stale_holder_until_a_reset(
     postgres: SqlStore, lock_server: LockServer
 ) -> None:
-    _, create_table, _, reset = re.findall(r"```sql\n(.*?)```", GUIDE, re.DOTALL)
+    _, create_table, *_, reset = re.findall(r"```sql\n(.*?)```", GUIDE, re.DOTALL)
     postgres.query("DROP TABLE leasehold_fence", create_table)
     assert (run_shell_recipe(postgres, lock_server), postgres.balance()) == (0, 90)
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from typing import Any
 
 from leasehold_lock import Fence, SqlFence
@@ -17,6 +19,7 @@ class Bank:
 
     def __init__(self, url: str) -> None:
         self.url = url
+        self._create_table = self.statement("", 1).create_table
         self.query(
             "CREATE TABLE IF NOT EXISTS account "
             "(id int PRIMARY KEY, balance int CHECK (balance >= 0))",
@@ -39,10 +42,37 @@ class Bank:
 
     def reset(self) -> None:
         self.query(
-            self.statement("", 1).create_table,
+            self._create_table,
             *(f"DELETE FROM {table}" for table in ("leasehold_fence", "account", "payment")),
             "INSERT INTO account VALUES (7, 100)",
         )
+
+    @contextmanager
+    def ignoring_checks(self) -> Iterator[None]:
+        """Make MariaDB ignore `CHECK`. Oracle's MySQL gets the table that 5.7 would create."""
+        is_mariadb = "MariaDB" in self.query("SELECT VERSION()")[0][0]
+        create_table = self._create_table
+
+        # The trigger replaces the account's own constraint.
+        self.query(
+            "DROP TABLE IF EXISTS leasehold_fence",
+            "CREATE TRIGGER overdraft BEFORE UPDATE ON account FOR EACH ROW "
+            "IF NEW.balance < 0 THEN SIGNAL SQLSTATE '45000'; END IF",
+        )
+        if is_mariadb:
+            self.query("SET GLOBAL check_constraint_checks = OFF")
+        else:
+            self._create_table = re.sub(r",\s+CONSTRAINT .*", "", create_table)
+
+        try:
+            self.reset()
+            self.query("INSERT INTO leasehold_fence VALUES ('control', 0, '')")
+            yield
+        finally:
+            self._create_table = create_table
+            self.query("DROP TABLE IF EXISTS leasehold_fence", "DROP TRIGGER overdraft")
+            if is_mariadb:
+                self.query("SET GLOBAL check_constraint_checks = ON")
 
     def balance(self) -> int:
         return int(self.query("SELECT balance FROM account")[0][0])

@@ -242,10 +242,13 @@ def _write(database: Database, name: str, fence: Fence, handled: Handled) -> Ste
     claim = _literal(database, fence.claim)
     if database == "mysql":
         claim = f"_ascii {claim}"  # the column may have a wide character set
-    values = f"{_literal(database, name)}, {fence.token:d}, {claim}"
+    row = f"({_literal(database, name)}, {fence.token:d}, {claim})"
+
+    # The second row rejects a stale holder if the database ignores CHECK.
+    rows = f"{row}, {row}" if database == "mysql" else row
 
     try:
-        return (yield template.replace("$1, $2, $3", values))
+        return (yield template.replace("($1, $2, $3)", rows))
     except Exception as error:
         if _mentions(error, "a_newer_holder_has_written", handled):
             raise _stale(name) from error

@@ -113,7 +113,11 @@ impl Fence {
         self.statement(resource.into(), create_table, sql)
     }
 
-    /// Like [`Fence::sql`], for MySQL 8.0.16 or newer and MariaDB.
+    /// Like [`Fence::sql`], for MySQL and MariaDB.
+    ///
+    /// If the database ignores `CHECK` constraints, as MySQL 5.7 does, run the statement twice: only
+    /// the second run fails for a stale holder. [`Guard::fence_with`](crate::Guard::fence_with)
+    /// needs no such step.
     pub fn mysql(self, resource: impl Into<String>) -> SqlFence {
         let create_table = Dialect::MySql.create_table();
         let sql = include_str!("mysql_write.sql");

@@ -87,6 +87,87 @@ async fn mysql_rejects_stale_holder() {
     assert_fencing!(MySqlPool::connect(&server.url("app")).await.unwrap(), mysql);
 }
 
+/// Returns a server whose database `app` has the table that MySQL 5.7 creates: without `CHECK`.
+#[cfg(feature = "_servers")]
+fn mysql_without_check() -> MysqlServer {
+    let server = MysqlServer::start_with(&["--sql-mode="]);
+    let create_table = Dialect::MySql.create_table();
+    server.query(&format!(
+        "CREATE DATABASE app; USE app;\n{create_table};
+         ALTER TABLE leasehold_fence DROP CONSTRAINT a_newer_holder_has_written"
+    ));
+    server
+}
+
+#[tokio::test]
+#[cfg(feature = "_servers")]
+async fn statement_run_twice_needs_no_check_on_mysql() {
+    let server = mysql_without_check();
+    let pool = MySqlPool::connect(&server.url("app")).await.unwrap();
+
+    for (fence, may_write) in writers() {
+        let write = fence.mysql("stock");
+        let query = || {
+            sqlx::query(write.sql)
+                .bind(&write.resource)
+                .bind(write.token)
+                .bind(&write.claim)
+        };
+
+        let mut transaction = pool.begin().await.unwrap();
+        query().execute(&mut *transaction).await.unwrap();
+        let second = query().execute(&mut *transaction).await;
+
+        assert_eq!(second.is_ok(), may_write, "{fence}: {second:?}");
+        match second {
+            Ok(_) => transaction.commit().await.unwrap(),
+            Err(error) => assert!(
+                error.to_string().contains("a_newer_holder_has_written"),
+                "{error}"
+            ),
+        }
+    }
+}
+
+#[tokio::test]
+#[cfg(feature = "_servers")]
+async fn script_needs_no_check_on_mysql() {
+    use mysql_async::prelude::Queryable;
+
+    let server = mysql_without_check();
+    let mut connection = mysql_async::Conn::from_url(server.url("app"))
+        .await
+        .unwrap();
+    let [stale, newest] = stale_and_newest("a").await;
+
+    // Earlier releases stored 0 for a stale holder, whose claim a later hold can share.
+    let claim = newest.claim();
+    server.query(&format!(
+        "INSERT INTO app.leasehold_fence VALUES ('a', 0, '{claim}')"
+    ));
+
+    let mut tx = connection
+        .start_transaction(Default::default())
+        .await
+        .unwrap();
+    let mut results = Vec::new();
+    for guard in [&newest, &stale, &stale] {
+        let result = guard.fence_with(Dialect::MySql, |sql| tx.query_drop(sql));
+        results.push(result.await);
+    }
+    tx.commit().await.unwrap();
+
+    assert!(
+        matches!(
+            results[..],
+            [Ok(()), Err(FenceError::Stale), Err(FenceError::Stale)]
+        ),
+        "{results:?}"
+    );
+    let stored = connection.query_first("SELECT token FROM leasehold_fence");
+    assert_eq!(stored.await.unwrap(), Some(newest.token().as_u64()));
+}
+
 #[test]
 fn sqlite_rejects_stale_holder() {
     let database = rusqlite::Connection::open_in_memory().unwrap();

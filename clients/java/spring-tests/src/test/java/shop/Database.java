@@ -17,6 +17,8 @@ import org.springframework.util.FileSystemUtils;
 enum Database {
   POSTGRESQL,
   MARIADB,
+  /** The server of {@link #MARIADB}, in sessions that ignore {@code CHECK} constraints. */
+  MARIADB_WITHOUT_CHECKS,
   H2;
 
   private static final boolean IS_ROOT = System.getProperty("user.name").equals("root");
@@ -27,6 +29,10 @@ enum Database {
 
   /** Returns the URL of a new, empty database. */
   synchronized String create() throws Exception {
+    if (this == MARIADB_WITHOUT_CHECKS) {
+      return MARIADB.create() + "&sessionVariables=check_constraint_checks=0";
+    }
+
     String name = "shop" + DATABASES.incrementAndGet();
     if (this == H2) {
       return "jdbc:h2:mem:" + name + ";DB_CLOSE_DELAY=-1;LOCK_TIMEOUT=60000";

@@ -134,13 +134,21 @@ class FenceSetupTest {
   }
 
   @Tag("servers")
-  @Test
-  void aDatabaseThatIgnoresChecksIsRejected() throws Exception {
-    String url = Database.MARIADB.create() + "&sessionVariables=check_constraint_checks=0";
+  @ParameterizedTest
+  @ValueSource(strings = {"mariadb:", "mysql:"})
+  void aDatabaseThatIgnoresChecksRejectsOnlyStaleHolders(String driver) throws Exception {
+    String url = Database.MARIADB_WITHOUT_CHECKS.create().replace("mariadb:", driver);
 
     try (App app = Pool.start(url, "memory:", Scopes.class)) {
-      assertCallFails(app).hasMessageContaining("ignores the CHECK constraint");
-      assertCallFails(app).hasMessageContaining("ignores the CHECK constraint");
+      JdbcTemplate sql = app.bean(JdbcTemplate.class);
+      sql.update("insert into leasehold_fence values ('a', 0, '')");
+      assertThat(app.bean(Scopes.class).fencedResult(() -> "paid")).isEqualTo("paid");
+
+      sql.update("update leasehold_fence set token = ?", Long.MAX_VALUE);
+
+      assertCallFails(app).isInstanceOf(LockLostException.class);
+      assertThat(sql.queryForList("select token from leasehold_fence", Long.class))
+          .containsExactly(Long.MAX_VALUE);
     }
   }
 

@@ -19,8 +19,9 @@ import org.jspecify.annotations.Nullable;
  * The table {@code leasehold_fence}, in PostgreSQL, MySQL, MariaDB or H2.
  *
  * <p>It has one row per lock, with the token and the claim of the newest holder that has written.
- * The statement of an older holder sets the token to 0, which violates the table's {@code CHECK}
- * constraint, so the database rejects it.
+ * The statement of an older holder stores a token below 1, which violates the table's {@code CHECK}
+ * constraint, so the database rejects it. On MySQL and MariaDB, it also fails if the database
+ * ignores that constraint.
  */
 public final class FenceTable {
   private static final String CONSTRAINT = "a_newer_holder_has_written";
@@ -36,9 +37,6 @@ public final class FenceTable {
   /** All languages use this order, so that transactions cannot deadlock. */
   private static final Comparator<Fence> ORDER =
       Comparator.comparing(fence -> fence.name().getBytes(UTF_8), Arrays::compareUnsigned);
-
-  /** The MySQL databases that are known to enforce the constraint. */
-  private static final Set<String> VERIFIED = ConcurrentHashMap.newKeySet();
 
   /** The PostgreSQL databases in which the last fence has found the table. */
   private static final Set<String> WITH_TABLE = ConcurrentHashMap.newKeySet();
@@ -112,19 +110,20 @@ public final class FenceTable {
   private static void write(Connection connection, SqlDialect dialect, Collection<Fence> fences)
       throws SQLException {
     try (PreparedStatement statement = connection.prepareStatement(dialect.write)) {
-      if (dialect == SqlDialect.MYSQL) {
-        verifyConstraint(connection, statement);
-      }
       for (Fence fence : fences.stream().sorted(ORDER).toList()) {
-        execute(statement, fence);
+        execute(statement, dialect, fence);
       }
     }
   }
 
-  private static void execute(PreparedStatement statement, Fence fence) throws SQLException {
-    statement.setString(1, fence.name());
-    statement.setLong(2, fence.token());
-    statement.setString(3, fence.claim());
+  private static void execute(PreparedStatement statement, SqlDialect dialect, Fence fence)
+      throws SQLException {
+    int parameter = 1;
+    for (int row = 0; row < dialect.rows; row++) {
+      statement.setString(parameter++, fence.name());
+      statement.setLong(parameter++, fence.token());
+      statement.setString(parameter++, fence.claim());
+    }
 
     try {
       statement.executeUpdate();
@@ -135,31 +134,6 @@ public final class FenceTable {
       }
       throw e;
     }
-  }
-
-  /**
-   * Tries a write that must fail, once per database. The version would not tell: MariaDB can turn
-   * its checks off, and a table from before MySQL 8.0.16 still lacks its constraint after an
-   * upgrade.
-   */
-  private static void verifyConstraint(Connection connection, PreparedStatement statement)
-      throws SQLException {
-    String database = connection.getMetaData().getURL() + " " + connection.getCatalog();
-    if (VERIFIED.contains(database)) {
-      return;
-    }
-
-    try {
-      execute(statement, new Fence("", 0, ""));
-    } catch (LockLostException expected) {
-      VERIFIED.add(database);
-      return;
-    }
-
-    throw new UnsupportedRequestException(
-        "this database ignores the CHECK constraint of leasehold_fence, so it would accept stale"
-            + " holders: create the table on MySQL 8.0.16 or newer, or on MariaDB with"
-            + " check_constraint_checks on");
   }
 
   private static boolean isMissingTable(SQLException error) {

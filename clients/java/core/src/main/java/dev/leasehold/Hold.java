@@ -40,7 +40,7 @@ public interface Hold extends AutoCloseable {
    * @throws LockLostException with {@link LossReason#STALE} if a newer holder has written
    * @throws InvalidRequestException in auto-commit mode, without the table, or for a reader or a
    *     holder of only some permits
-   * @throws UnsupportedRequestException if the database is unknown, or ignores {@code CHECK}
+   * @throws UnsupportedRequestException if the database is unknown
    * @throws SQLException for any other error of the database, such as a timeout
    */
   default void fence(Connection connection) throws SQLException {

@@ -7,6 +7,7 @@ import java.io.InputStream;
 import java.io.UncheckedIOException;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.util.Collections;
 import java.util.Locale;
 import java.util.Objects;
 
@@ -14,8 +15,8 @@ import java.util.Objects;
  * The databases that can fence. A test compares their statements with the Rust library's.
  *
  * <p>A holder may write if its token is larger than the stored one, or if the row has its own token
- * and claim. For any other holder, each statement stores the token 0, which violates the table's
- * {@code CHECK} constraint.
+ * and claim. For any other holder, each statement stores a token below 1, which violates the
+ * table's {@code CHECK} constraint.
  */
 enum SqlDialect {
   POSTGRESQL(
@@ -25,13 +26,23 @@ enum SqlDialect {
         WHEN newest.token < excluded.token OR (newest.token = excluded.token AND newest.claim = excluded.claim) THEN excluded.token
         ELSE 0 END
       """),
+  /**
+   * It writes its row twice. If the database ignores the constraint, the second write of a stale
+   * holder overflows, with the constraint's name in the error.
+   */
   MYSQL(
       """
       INSERT INTO leasehold_fence (resource, token, claim) VALUES (?, ?, ?)
       ON DUPLICATE KEY UPDATE
-        token = IF(token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim)), VALUES(token), 0),
+        token = CASE
+          WHEN token = -VALUES(token) AND claim = VALUES(claim)
+            THEN LENGTH(CONCAT('a_newer_holder' '_has_written', token)) * 9223372036854775807
+          WHEN token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim))
+            THEN VALUES(token)
+          ELSE -VALUES(token) END,
         claim = VALUES(claim)
-      """),
+      """,
+      2),
   /** With the cast, it also works on the table of MySQL's migration. */
   H2(
       """
@@ -44,11 +55,21 @@ enum SqlDialect {
         ELSE 0 END
       """);
 
-  /** Fails if a newer holder has written. Its parameters are the resource, token and claim. */
+  private static final String ROW = "(?, ?, ?)";
+
+  /** Fails if a newer holder has written. Each row's parameters are resource, token and claim. */
   final String write;
 
+  /** How many times {@link #write} lists the row. */
+  final int rows;
+
   SqlDialect(String write) {
-    this.write = write;
+    this(write, 1);
+  }
+
+  SqlDialect(String template, int rows) {
+    this.write = template.replace(ROW, String.join(", ", Collections.nCopies(rows, ROW)));
+    this.rows = rows;
   }
 
   static SqlDialect of(Connection connection) throws SQLException {
