@@ -27,7 +27,7 @@ use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
 use crate::engines::record::store::{
-    Change, Page, PageRequest, Polling, QueueLimit, RecordStore, Stored, Write,
+    Change, Page, PageRequest, Polling, QueueLimit, RecordStore, Rejections, Stored, Write,
 };
 use crate::engines::record::support::leases::{self, LeaseTracker};
 use crate::engines::record::support::name_encoding::encode_name;
@@ -380,6 +380,7 @@ impl RecordStore for Objects {
             && self
                 .cached_version(name)
                 .is_some_and(|cached| cached.is_free);
+        let mut rejections = Rejections::new(Self::REJECTION_CAUSE);
         loop {
             if !is_free {
                 let stored = self.load(name).await?;
@@ -397,6 +398,8 @@ impl RecordStore for Objects {
                 return Ok(Write::Done(write));
             }
 
+            let rejected = self.cached_version(name).map_or(0, |cached| cached.write);
+            rejections.back_off(rejected, &self.runtime).await?;
             is_free = false;
         }
     }

@@ -10,6 +10,7 @@
 mod notification;
 mod page;
 mod queue_limit;
+mod rejections;
 mod stored;
 #[cfg(all(test, unix, feature = "_servers"))]
 pub(crate) mod tests;
@@ -18,6 +19,7 @@ pub(crate) mod text;
 pub(crate) use notification::Notification;
 pub(crate) use page::{Page, PageRequest};
 pub(crate) use queue_limit::QueueLimit;
+pub(crate) use rejections::Rejections;
 pub(crate) use stored::{Stored, TIME_ZERO};
 
 use crate::engine::changes::NextChange;
@@ -32,6 +34,10 @@ use std::time::Duration;
 pub(crate) trait RecordStore: Send + Sync + 'static {
     /// The engine's name, for errors.
     const NAME: &'static str;
+
+    /// The likely cause if the store keeps rejecting a write although no other client has written.
+    const REJECTION_CAUSE: &'static str =
+        "a trigger or a proxy may discard writes, or reads may come from a cache or a replica";
 
     /// How often a client scans for unused records to remove. `None` if it need not do so.
     const SWEEP_INTERVAL: Option<Duration> = Some(Duration::from_secs(1));
