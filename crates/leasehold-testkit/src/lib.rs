@@ -18,6 +18,7 @@ pub mod hand_offs;
 pub mod kubernetes;
 pub mod minio;
 pub mod mysql;
+pub mod overlaps;
 pub mod postgres;
 pub mod process;
 pub mod proxy;

@@ -57,6 +57,11 @@ pub(super) fn is_conflict(code: &str) -> bool {
     matches!(code, "40001" | "40P01")
 }
 
+/// True for a feature that the server says it lacks, a syntax error, or an unknown function.
+pub(super) fn lacks_feature(code: &str) -> bool {
+    matches!(code, "0A000" | "42601" | "42883")
+}
+
 /// True if only a new connection can succeed, as after another server has become the primary.
 pub(super) fn needs_reconnect(code: &str) -> bool {
     matches!(code, READ_ONLY | LOST_STATEMENT)

@@ -2,6 +2,8 @@
 
 use super::config::{Host, with_env_hint};
 use super::error_codes;
+use super::products::{short_version, unsupported_product};
+use super::session::Session;
 use super::sql::Sql;
 use crate::error::Error;
 use crate::net::dial;
@@ -17,6 +19,31 @@ pub(super) fn statement_error(error: PgError, sql: &Sql) -> Error {
     server_error("the server", error, sql)
 }
 
+/// Maps the error of a statement that prepares a session.
+pub(super) fn setup_error(error: PgError, session: &Session) -> Error {
+    let response = match error.as_db_error() {
+        Some(response) if error_codes::lacks_feature(response.code().code()) => response.clone(),
+        _ => return statement_error(error, &session.sql),
+    };
+
+    let message = match unsupported_product(&session.version) {
+        Some(product) => product.to_string(),
+        None => format!(
+            "{} lacks SQL that locks need: use PostgreSQL 12 or newer",
+            short_version(&session.version)
+        ),
+    };
+    Error::unsupported(message).caused_by(response)
+}
+
+pub(super) fn is_missing_feature(error: &Error) -> bool {
+    response_of(error).is_some_and(|response| error_codes::lacks_feature(response.code().code()))
+}
+
+fn response_of(error: &Error) -> Option<&DbError> {
+    error.source()?.downcast_ref()
+}
+
 fn server_error(server: &str, error: PgError, sql: &Sql) -> Error {
     let Some(response) = error.as_db_error().cloned() else {
         return Error::unavailable("the connection was lost")
@@ -28,20 +55,14 @@ fn server_error(server: &str, error: PgError, sql: &Sql) -> Error {
 
 /// True if the statement lost against a concurrent one, and has written nothing.
 pub(super) fn is_conflict(error: &Error) -> bool {
-    let response = error
-        .source()
-        .and_then(|cause| cause.downcast_ref::<DbError>());
-    response.is_some_and(|response| error_codes::is_conflict(response.code().code()))
+    response_of(error).is_some_and(|response| error_codes::is_conflict(response.code().code()))
 }
 
 /// True if the server has certainly rolled back the statement that failed with this error.
 pub(super) fn is_rolled_back(error: &Error) -> bool {
     // Connection errors, shutdowns, system and internal errors, and "statement completion unknown".
     let uncertain = ["08", "57P", "58", "XX", "40003"];
-    let response = error
-        .source()
-        .and_then(|cause| cause.downcast_ref::<DbError>());
-    response.is_some_and(|response| {
+    response_of(error).is_some_and(|response| {
         response.parsed_severity() == Some(Severity::Error)
             && !uncertain
                 .iter()
@@ -94,13 +115,13 @@ pub(super) fn is_duplicate(error: &PgError) -> bool {
 }
 
 /// Maps the error of an attempt to create the tables.
-pub(super) fn create_error(error: PgError, sql: &Sql) -> Error {
+pub(super) fn create_error(error: PgError, session: &Session) -> Error {
     if error.code() != Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
-        return statement_error(error, sql);
+        return setup_error(error, session);
     }
 
     Error::permission("the tables are missing, and this user may not create them")
-        .with_fix_sql(sql.setup_sql())
+        .with_fix_sql(session.sql.setup_sql())
         .caused_by(dial::root_cause(&error))
 }
 

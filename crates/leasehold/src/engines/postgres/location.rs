@@ -1,6 +1,6 @@
 //! Describes the server, database and schema that have a client's locks.
 
-use super::statements::column_error;
+use super::statements::{column_error, only_row};
 use super::{Postgres, errors};
 use crate::engine::location::describe_server;
 use crate::error::Error;
@@ -10,19 +10,12 @@ pub(super) async fn describe(store: &Postgres) -> Result<String, Error> {
     let session = link.session().await?;
     let sql = &session.sql;
 
-    let row = session
-        .client
-        .query_typed_one(include_str!("sql/database.sql"), &[])
+    let rows = session.query(include_str!("sql/database.sql"), &[]).await;
+    let rows = rows.map_err(|error| errors::statement_error(error, sql))?;
+    let database: String = only_row(&rows)?.try_get(0).map_err(column_error)?;
+    let id = session
+        .disclosed_text(include_str!("sql/server_id.sql"))
         .await;
-    let row = row.map_err(|error| errors::statement_error(error, sql))?;
-    let database: String = row.try_get(0).map_err(column_error)?;
-
-    // Some hosted servers do not disclose their ID.
-    let row = session
-        .client
-        .query_typed_one(include_str!("sql/server_id.sql"), &[])
-        .await;
-    let id: Option<String> = row.and_then(|row| row.try_get(0)).ok();
 
     let server = describe_server(&link.endpoint, id.as_deref());
     Ok(format!(

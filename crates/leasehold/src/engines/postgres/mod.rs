@@ -16,7 +16,9 @@ mod errors;
 mod hand_off;
 mod location;
 mod pgpass;
+mod products;
 mod publications;
+mod session;
 mod sql;
 mod statements;
 #[cfg(all(test, unix, feature = "_servers"))]
@@ -44,8 +46,9 @@ use futures_util::stream::FuturesUnordered;
 use leasehold_core::ResourceName;
 use leasehold_core::hand_off::HandOff;
 use leasehold_core::table::Edit;
+use session::Session;
 use sql::Sql;
-use statements::{notify_channel, parse_row};
+use statements::{column_error, notify_channel, parse_row};
 use std::cmp::Reverse;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -111,6 +114,7 @@ async fn open_store(
             schemas,
             created,
             publications: OnceLock::new(),
+            version: OnceLock::new(),
             runtime,
         })
     };
@@ -168,6 +172,7 @@ impl RecordStore for Postgres {
             schemas,
             created,
             publications,
+            version,
             ..
         } = &*self.batcher.database;
         let all = schemas
@@ -189,8 +194,14 @@ impl RecordStore for Postgres {
             .get()
             .map(|names| publications::warning(names, &target.sql));
 
+        let product_warning = version
+            .get()
+            .and_then(|version| products::unsupported_product(version))
+            .map(|product| product.to_string());
+
         all.map(describe)
             .into_iter()
+            .chain(product_warning)
             .chain(public_warning)
             .chain(publication_warning)
             .collect()
@@ -300,14 +311,6 @@ impl RecordStore for Postgres {
     }
 }
 
-struct Session {
-    client: Client,
-    /// The statements, with the grants for this connection's user. A rotation may change the user.
-    sql: Sql,
-    /// The prepared `Sql::statements`. Empty behind a pooler, which loses them, and if read-only.
-    statements: Vec<tokio_postgres::Statement>,
-}
-
 struct PgOpener {
     target: Arc<Target>,
     claims: Claims,
@@ -327,6 +330,8 @@ struct PgOpener {
     created: AtomicBool,
     /// The publications that include the lock table, if this client has created it.
     publications: OnceLock<String>,
+    /// The server's `version()`, as the first connection found it.
+    version: OnceLock<String>,
     runtime: Runtime,
 }
 
@@ -367,15 +372,8 @@ impl PgOpener {
 
         let attempt = async |(index, host)| {
             let (session, mut io) = self.connect(host).await?;
-            let row = drive(
-                session.client.query_typed_one(sql::READ_TIMELINE, &[]),
-                &mut io,
-            )
-            .await;
-            // Some hosted servers do not disclose their timeline.
-            let timeline: String = row
-                .and_then(|row| row.ok()?.try_get(0).ok())
-                .unwrap_or_default();
+            let timeline = drive(session.disclosed_text(sql::READ_TIMELINE), &mut io).await;
+            let timeline = timeline.flatten().unwrap_or_default();
 
             // The first element ranks the host: the larger one wins.
             Ok(((timeline, Reverse(index)), (session, io)))
@@ -426,11 +424,9 @@ impl PgOpener {
         let (client, mut io) = connected.map_err(to_error)?;
         let row = drive(client.query_typed_one(sql::READ_ONLY, &[]), &mut io).await;
         let row = row.ok_or_else(closed_error)?.map_err(to_error)?;
-        let session = Session {
-            client,
-            sql: sql_for(row.try_get(1).map_err(to_error)?),
-            statements: Vec::new(),
-        };
+        let sql = sql_for(row.try_get(1).map_err(to_error)?);
+        let version = row.try_get(2).map_err(to_error)?;
+        let session = Session::new(client, sql, version, &self.runtime);
 
         match row.try_get(0).map_err(to_error)? {
             "off" => Ok((session, io)),
@@ -520,76 +516,71 @@ impl PgOpener {
     }
 
     /// Advances the token sequence to the server's clock. Creates missing tables, if permitted.
-    async fn prepare_tables(&self, client: &Client, sql: &Sql) -> Result<(), Error> {
-        let to_error = |error| errors::statement_error(error, sql);
-        match client.batch_execute(&sql.raise_sequence).await {
+    async fn prepare_tables(&self, session: &Session) -> Result<(), Error> {
+        let sql = &session.sql;
+        let to_error = |error| errors::setup_error(error, session);
+        match session.execute(&sql.raise_sequence).await {
             Err(error) if errors::is_missing_table(&error) => {}
             raised => return raised.map_err(to_error),
         }
 
-        let mut created = client.batch_execute(&sql.create_tables()).await;
+        let mut created = session.execute(&sql.create_tables()).await;
         if created.as_ref().is_err_and(errors::is_missing_schema) {
-            created = client.batch_execute(&sql.create_schema()).await;
+            created = session.execute(&sql.create_schema()).await;
             // Another client won the race, and this connection had cached the schema as missing.
             if created.as_ref().is_err_and(errors::is_duplicate) {
-                created = client.batch_execute(&sql.create_tables()).await;
+                created = session.execute(&sql.create_tables()).await;
             }
         }
 
-        created.map_err(|error| errors::create_error(error, sql))?;
+        created.map_err(|error| errors::create_error(error, session))?;
         self.created.store(true, Ordering::Relaxed);
-        if let Some(names) = publications::find(client, &sql.schema_name).await {
+        if let Some(names) = publications::find(session).await {
             self.publications.get_or_init(|| names);
         }
 
-        client
-            .batch_execute(&sql.raise_sequence)
-            .await
-            .map_err(to_error)
+        session.execute(&sql.raise_sequence).await.map_err(to_error)
     }
 
     async fn prepare(&self, mut session: Session) -> Result<Session, Error> {
-        let Session { client, sql, .. } = &session;
         let read_only = self.claims.events.is_read_only();
-        let to_error = |error| errors::statement_error(error, sql);
-
         if !read_only {
-            self.prepare_tables(client, sql).await?;
+            self.prepare_tables(&session).await?;
         }
 
-        let result = client
-            .query_typed_one(include_str!("sql/is_direct.sql"), &[])
-            .await;
-        let columns = result.and_then(|row| {
-            Ok((
-                row.try_get::<_, Option<bool>>(0)?,
-                row.try_get::<_, Option<String>>(1)?,
-            ))
-        });
-        let (is_direct, schemas) = columns.map_err(to_error)?;
+        let rows = session.query(include_str!("sql/is_direct.sql"), &[]).await;
+        let rows = rows.map_err(|error| errors::setup_error(error, &session))?;
+        let row = statements::only_row(&rows)?;
+        let is_direct = row.try_get::<_, Option<bool>>(0).map_err(column_error)? == Some(true);
+        let schemas: Option<String> = row.try_get(1).map_err(column_error)?;
+
         self.schemas.get_or_init(|| schemas.unwrap_or_default());
-        self.is_direct
-            .store(is_direct == Some(true), Ordering::Release);
+        self.version.get_or_init(|| session.version.clone());
+        self.is_direct.store(is_direct, Ordering::Release);
+        if is_direct {
+            session.set_direct();
+        }
 
         // Prepare nothing for a read-only client, whose table may not exist, or behind a pooler,
         // which loses prepared statements and notifications.
-        if read_only || !self.is_direct.load(Ordering::Acquire) {
+        if read_only {
+            return Ok(session);
+        }
+        if !is_direct {
+            statements::try_swap(&session).await?;
             return Ok(session);
         }
 
+        let to_error = |error| errors::setup_error(error, &session);
         if self.listens {
-            client
-                .batch_execute(&format!("LISTEN {}", notify_channel(self.client)))
-                .await
-                .map_err(to_error)?;
+            let listen = format!("LISTEN {}", notify_channel(self.client));
+            session.execute(&listen).await.map_err(to_error)?;
         }
 
-        let prepared = try_join_all(
-            sql.statements
-                .iter()
-                .map(|(text, types)| client.prepare_typed(text, types)),
-        )
-        .await;
+        let client = session.direct_client();
+        let statements = session.sql.statements.iter();
+        let prepared =
+            try_join_all(statements.map(|(text, types)| client.prepare_typed(text, types))).await;
         session.statements = prepared.map_err(to_error)?;
         Ok(session)
     }

@@ -3,19 +3,20 @@
 //! A subscriber that lacks a published table stops at the first write to it, and applies nothing
 //! from then on. A change-data-capture client needs no such table, so this is no reason to fail.
 
+use super::session::Session;
 use super::sql::Sql;
-use tokio_postgres::Client;
 use tokio_postgres::types::Type;
 
 /// Returns their names, separated by commas. `None` if there is none.
-pub(super) async fn find(client: &Client, schema: &str) -> Option<String> {
-    let of_database = client
-        .query_typed(include_str!("sql/database_publications.sql"), &[])
+pub(super) async fn find(session: &Session) -> Option<String> {
+    let schema = &session.sql.schema_name;
+    let of_database = session
+        .query(include_str!("sql/database_publications.sql"), &[])
         .await;
-    let of_schema = client
-        .query_typed(
+    let of_schema = session
+        .query(
             include_str!("sql/schema_publications.sql"),
-            &[(&schema, Type::TEXT)],
+            &[(schema, Type::TEXT)],
         )
         .await;
 

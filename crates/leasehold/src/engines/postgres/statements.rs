@@ -14,8 +14,8 @@ use crate::error::{Error, ErrorKind};
 use leasehold_core::{Instant, ResourceName};
 use rustc_hash::FxHashMap;
 use std::sync::atomic::Ordering;
-use tokio_postgres::Row;
 use tokio_postgres::types::ToSql;
+use tokio_postgres::{Error as PgError, Row};
 
 pub(super) type Values<'a> = &'a [&'a (dyn ToSql + Sync)];
 
@@ -214,13 +214,8 @@ impl PgOpener {
         let session = link.session().await?;
         let cancelled_before = self.cancelled_commits.load(Ordering::Acquire);
         let rows = match session.statements.get(index) {
-            Some(statement) => session.client.query(statement, values).await,
-            None => {
-                let sql = &self.target.sql.unprepared[index];
-                let (_, types) = &self.target.sql.statements[index];
-                let typed: Vec<_> = values.iter().copied().zip(types.iter().cloned()).collect();
-                session.client.query_typed(sql, &typed).await
-            }
+            Some(statement) => session.direct_client().query(statement, values).await,
+            None => query_unprepared(&session, index, values).await,
         };
 
         // The server warns if a commit stops waiting for its synchronous standby, so that a
@@ -247,6 +242,40 @@ impl PgOpener {
             }
             errors::statement_error(error, &session.sql)
         })
+    }
+}
+
+async fn query_unprepared(
+    session: &Session,
+    index: usize,
+    values: Values<'_>,
+) -> Result<Vec<Row>, PgError> {
+    let (_, types) = &session.sql.statements[index];
+    let typed: Vec<_> = values.iter().copied().zip(types.iter().cloned()).collect();
+    session.query(&session.sql.unprepared[index], &typed).await
+}
+
+/// Fails if the server lacks what a swap needs, and so what every release and renewal needs. A direct
+/// connection learns that when it prepares its statements.
+pub(super) async fn try_swap(session: &Session) -> Result<(), Error> {
+    // No lock has an empty name, so this writes nothing.
+    let none: &[&str] = &[];
+    let values: Values<'_> = &[
+        &"",
+        &0i64,
+        &0i64,
+        &"",
+        &0i64,
+        &none,
+        &none,
+        &Vec::<i64>::new(),
+    ];
+
+    let rows = query_unprepared(session, sql::SWAP, values).await;
+    match rows.map_err(|error| errors::setup_error(error, session)) {
+        Err(error) if errors::is_missing_feature(&error) => Err(error),
+        // The first request reports any other error.
+        _ => Ok(()),
     }
 }
 
@@ -303,6 +332,11 @@ fn batch_result(statement: &Statement, row: Option<&(u8, Stored)>) -> Option<Wri
     }
 }
 
+pub(super) fn only_row(rows: &[Row]) -> Result<&Row, Error> {
+    rows.first()
+        .ok_or_else(|| Error::unexpected_reply("the server returned no row"))
+}
+
 pub(super) fn row_name(row: &Row) -> Result<&str, Error> {
     row.try_get(6).map_err(column_error)
 }
@@ -339,6 +373,6 @@ pub(super) fn parse_row(row: &Row) -> Result<Stored, Error> {
     })
 }
 
-pub(super) fn column_error(error: tokio_postgres::Error) -> Error {
+pub(super) fn column_error(error: PgError) -> Error {
     Error::config("the lock table has unexpected column types").caused_by(error)
 }

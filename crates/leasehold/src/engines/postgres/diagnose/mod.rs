@@ -4,13 +4,15 @@ mod replication;
 
 use super::config::Target;
 use super::location::common_schema;
+use super::products::{short_version, unsupported_product};
+use super::session::Session;
 use super::sql::Sql;
 use super::statements::column_error;
 use super::{PgOpener, Postgres, closed_error, errors, publications, sql};
 use crate::engine::EventSender;
 use crate::engines::record::claims::Claims;
 use crate::engines::record::store::RecordStore;
-use crate::engines::record::support::link::{Opener, drive};
+use crate::engines::record::support::link::{IoTask, drive};
 use crate::error::Error;
 use crate::finding::Finding;
 use crate::finding::text::quoted;
@@ -33,11 +35,17 @@ pub(crate) async fn diagnose(
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
     // A connection that may write creates the tables, which can stop a logical replication.
-    let mut server = examine(url, runtime, true).await?;
-    let would_publish = server.publications.is_some() && !server.has_table();
-    if !read_only && !would_publish {
-        server = examine(url, runtime, false).await?;
+    let mut examined = examine(url, runtime, true).await?;
+    if let Examined::Supported(server) = &examined {
+        let would_publish = server.publications.is_some() && !server.has_table();
+        if !read_only && !would_publish {
+            examined = examine(url, runtime, false).await?;
+        }
     }
+    let server = match examined {
+        Examined::Supported(server) => server,
+        Examined::Unsupported(danger) => return Ok(vec![danger]),
+    };
 
     let value = |name: &str| server.value(name);
     let mut findings = vec![Finding::ok(
@@ -46,14 +54,8 @@ pub(crate) async fn diagnose(
         value("server_version"),
     )];
 
-    findings.push(if value("fsync") == "off" {
-        Finding::danger("postgres.fsync", "a crash of the server may lose locks", "fsync = off")
-            .means("After a power failure two processes can hold the same lock, until the first one renews its lease.")
-            .costs("the commits of every application on this server wait for the disk")
-            .remedy("psql -c 'ALTER SYSTEM SET fsync = on' -c 'SELECT pg_reload_conf()'")
-    } else {
-        Finding::ok("postgres.fsync", "locks survive a crash of the server", "fsync = on")
-    });
+    let synchronous_names = value("synchronous_standby_names");
+    findings.push(check_fsync(value("fsync"), synchronous_names));
 
     // Without a pooler, the client enables this setting itself.
     findings.push(if value("synchronous_commit") == "off" {
@@ -68,7 +70,6 @@ pub(crate) async fn diagnose(
         Finding::ok("postgres.commit", "a lock is written before it is granted", observed)
     });
 
-    let synchronous_names = value("synchronous_standby_names");
     findings.push(check_standbys(&server.wal_clients, synchronous_names));
     if let Some(names) = &server.publications {
         findings.push(check_publications(names, server.has_table(), &server.sql));
@@ -114,6 +115,25 @@ pub(crate) async fn diagnose(
     Ok(findings)
 }
 
+fn check_fsync(fsync: &str, synchronous_names: &str) -> Finding {
+    let id = "postgres.fsync";
+    let survives = "locks survive a crash of the server";
+    if fsync != "off" {
+        return Finding::ok(id, survives, "fsync = on");
+    }
+
+    // Neon's server keeps no data of its own. Any other standby is no substitute for the disk,
+    // since a crashed primary can restart without its last commits.
+    if synchronous_names == "walproposer" {
+        return Finding::ok(id, survives, "commits wait for Neon's storage");
+    }
+
+    Finding::danger(id, "a crash of the server may lose locks", "fsync = off")
+        .means("After a power failure two processes can hold the same lock, until the first one renews its lease.")
+        .costs("the commits of every application on this server wait for the disk")
+        .remedy("psql -c 'ALTER SYSTEM SET fsync = on' -c 'SELECT pg_reload_conf()'")
+}
+
 /// Other programs also use the option `schema`, so one URL may give two clients different locks.
 fn check_schemas(all: &str, current: &str) -> Finding {
     let id = "postgres.schema";
@@ -129,6 +149,12 @@ fn check_schemas(all: &str, current: &str) -> Finding {
     Finding::warning(id, "this database has several sets of locks", format!("{observed}; lock tables are in {all}"))
         .means("Clients whose URLs name different schemas do not exclude each other. An option ?schema= that was meant for another program counts too.")
         .remedy(format!("add ?lock_schema={} to the URL of every client", common_schema(all)))
+}
+
+enum Examined {
+    Supported(Box<Server>),
+    /// The danger that says why locks do not work on this server.
+    Unsupported(Finding),
 }
 
 /// What one connection has found out.
@@ -151,10 +177,10 @@ impl Server {
     }
 }
 
-async fn examine(url: &str, runtime: &Runtime, read_only: bool) -> Result<Server, Error> {
+async fn examine(url: &str, runtime: &Runtime, read_only: bool) -> Result<Examined, Error> {
     let target = Target::parse(url).map_err(|error| error.with_engine(Postgres::NAME))?;
     let timed_out = dial::no_connection(&target.endpoints(), ErrorKind::TimedOut);
-    let reading = read_settings(target, runtime, read_only);
+    let reading = connect_and_read(target, runtime, read_only);
 
     dial::with_stall_timeout(runtime, QUERY_TIMEOUT, reading)
         .await
@@ -162,14 +188,12 @@ async fn examine(url: &str, runtime: &Runtime, read_only: bool) -> Result<Server
         .map_err(|error| error.with_engine(Postgres::NAME))
 }
 
-/// Connects as a client would, and reads the settings that affect locks. It adds what the
-/// connection has found out: the timeline, the schemas with lock tables, and whether notifications
-/// work, which they do without a pooler.
-async fn read_settings(
+/// Connects as a client would, unless the server's version shows that it is not supported.
+async fn connect_and_read(
     target: Target,
     runtime: &Runtime,
     read_only: bool,
-) -> Result<Server, Error> {
+) -> Result<Examined, Error> {
     let claims = Claims::new(EventSender::new(|_| {}).with_read_only(read_only), runtime);
     let is_direct = Arc::default();
     let schemas = OnceLock::new();
@@ -186,13 +210,48 @@ async fn read_settings(
         schemas,
         created,
         publications: OnceLock::new(),
+        version: OnceLock::new(),
         runtime,
     };
     let opener = Arc::new(opener);
 
-    let (session, mut io) = opener.open().await?;
-    // A named statement would stay on a pooler's connection, and interfere with other clients.
-    let rows = drive(session.client.query_typed(sql::SETTINGS, &[]), &mut io).await;
+    let (session, mut io) = opener.find_primary().await?;
+    let version = short_version(&session.version).to_owned();
+    let unsupported = |title: String, reason: String| {
+        let danger = Finding::danger("postgres.version", title, &version).means(reason);
+        Examined::Unsupported(danger.remedy("# keep locks in another store"))
+    };
+
+    if let Some(product) = unsupported_product(&session.version) {
+        let title = format!("{} is not supported", product.name);
+        return Ok(unsupported(
+            title,
+            format!("That is because {}.", product.reason),
+        ));
+    }
+
+    let prepared = drive(opener.prepare(session), &mut io).await;
+    match prepared.ok_or_else(closed_error)? {
+        Ok(session) => {
+            let server = read_settings(&opener, &session, io).await?;
+            Ok(Examined::Supported(Box::new(server)))
+        }
+        Err(error) if errors::is_missing_feature(&error) => {
+            let title = "the server rejects the statements of locks".to_owned();
+            Ok(unsupported(title, format!("{error:?}")))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Reads the settings that affect locks. It adds what the connection has found out: the timeline,
+/// the schemas with lock tables, and whether notifications work, which they do without a pooler.
+async fn read_settings(
+    opener: &PgOpener,
+    session: &Session,
+    mut io: IoTask,
+) -> Result<Server, Error> {
+    let rows = drive(session.query(sql::SETTINGS, &[]), &mut io).await;
     let rows = rows
         .ok_or_else(closed_error)?
         .map_err(|error| errors::statement_error(error, &session.sql))?;
@@ -202,7 +261,7 @@ async fn read_settings(
         .collect::<Result<BTreeMap<_, _>, _>>()
         .map_err(column_error)?;
 
-    let rows = drive(session.client.query_typed(sql::STANDBYS, &[]), &mut io).await;
+    let rows = drive(session.query(sql::STANDBYS, &[]), &mut io).await;
     let rows = rows
         .ok_or_else(closed_error)?
         .map_err(|error| errors::statement_error(error, &session.sql))?;
@@ -214,26 +273,20 @@ async fn read_settings(
         });
     }
 
-    let finding = publications::find(&session.client, &session.sql.schema_name);
+    let finding = publications::find(session);
     let publications = drive(finding, &mut io).await.ok_or_else(closed_error)?;
 
     // A server may restrict its statistics, so an error is ignored.
     let schema = [(&session.sql.schema_name as _, Type::TEXT)];
-    let snapshots = drive(
-        session.client.query_typed(sql::OLD_SNAPSHOT, &schema),
-        &mut io,
-    )
-    .await;
+    let snapshots = drive(session.query(sql::OLD_SNAPSHOT, &schema), &mut io).await;
     for row in snapshots.ok_or_else(closed_error)?.unwrap_or_default() {
         for name in ["dead_rows", "snapshot_owner", "snapshot_details"] {
             settings.insert(name.to_owned(), row.try_get(name).map_err(column_error)?);
         }
     }
 
-    let timeline = match drive(session.client.query_typed_one(sql::READ_TIMELINE, &[]), io).await {
-        Some(Ok(row)) => row.try_get(0).map_err(column_error)?,
-        _ => String::new(),
-    };
+    let timeline = drive(session.disclosed_text(sql::READ_TIMELINE), io).await;
+    let timeline = timeline.flatten().unwrap_or_default();
 
     settings.insert("timeline".to_owned(), timeline);
     settings.insert("schema".to_owned(), session.sql.schema_name.clone());
