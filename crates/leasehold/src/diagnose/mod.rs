@@ -298,11 +298,12 @@ async fn engine_checks(
     })
 }
 
-/// Returns true if a test lock would cause the harm that this finding warns of, or would modify a
-/// lock file that is damaged or belongs to another user.
+/// Returns true if a test lock would cause the harm that this finding warns of, create a table on an
+/// unsupported server, or modify a lock file that is damaged or belongs to another user.
 fn forbids_locks(finding: &Finding) -> bool {
     match finding.id {
         "mysql.empty" => true,
+        "mysql.version" | "postgres.version" => finding.severity == Severity::Danger,
         "postgres.publication" => finding.severity == Severity::Warning,
         // A script that is denied halfway may leave keys without an expiry.
         "redis.rights.locks" | "redis.rights.looking" | "redis.rights.keys" => {

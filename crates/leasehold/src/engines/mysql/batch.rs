@@ -234,7 +234,8 @@ pub(super) async fn load_changed(
     results[0].rows.iter().map(parse).collect()
 }
 
-/// See [`RecordStore::remove`](crate::engines::record::store::RecordStore::remove). Skips locked rows.
+/// See [`RecordStore::remove`](crate::engines::record::store::RecordStore::remove). Skips locked rows
+/// if the server can.
 pub(super) async fn remove(session: &Session, records: &[(&str, u64)]) -> Result<(), Error> {
     let run = async |sql| {
         session
@@ -243,11 +244,14 @@ pub(super) async fn remove(session: &Session, records: &[(&str, u64)]) -> Result
             .map_err(|failure| failure.error)
     };
 
-    let all = literals(records.iter().map(|(name, _)| *name));
-    let unlocked = run(fill(include_str!("sql/unlocked.sql"), &[("{names}", &all)])).await?;
-    let unlocked = parse_names(&unlocked[0])?;
-    if unlocked.is_empty() {
-        return Ok(());
+    let mut names = literals(records.iter().map(|(name, _)| *name));
+    if session.settings.skips_locked_rows {
+        let select = fill(include_str!("sql/unlocked.sql"), &[("{names}", &names)]);
+        let unlocked = parse_names(&run(select).await?[0])?;
+        if unlocked.is_empty() {
+            return Ok(());
+        }
+        names = literals(unlocked.iter().map(String::as_str));
     }
 
     let when = |&(name, version)| {
@@ -259,7 +263,7 @@ pub(super) async fn remove(session: &Session, records: &[(&str, u64)]) -> Result
     };
     let values = [
         ("{writable}", WRITABLE),
-        ("{names}", &literals(unlocked.iter().map(String::as_str))),
+        ("{names}", &names),
         ("{versions}", &records.iter().map(when).collect::<String>()),
     ];
     run(fill(include_str!("sql/remove.sql"), &values))

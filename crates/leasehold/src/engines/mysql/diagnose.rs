@@ -1,7 +1,8 @@
 //! The checks of `leasehold doctor` for MySQL and MariaDB.
 
 use super::config::Target;
-use super::settings::{AUTOINC_REMEDY, AUTOINC_RISK};
+use super::products::{self, COUNTER_REMEDY, COUNTER_RISK};
+use super::settings::{AUTOINC_REMEDY, AUTOINC_RISK, ServerSettings};
 use super::{Mysql, MysqlOpener, database, errors};
 use crate::engine::EventSender;
 use crate::engines::record::claims::Claims;
@@ -21,7 +22,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many connections look for a balancer that spreads them over the nodes of a Galera cluster.
 const BALANCER_PROBES: usize = 4;
 
-const VARIABLES: &str = "'version', 'innodb_flush_log_at_trx_commit', 'sync_binlog', 'log_bin', \
+const VARIABLES: &str = "'innodb_flush_log_at_trx_commit', 'sync_binlog', 'log_bin', \
     'innodb_autoinc_lock_mode', 'wsrep_on', 'wsrep_cluster_name', 'group_replication_group_name', \
     'group_replication_single_primary_mode'";
 
@@ -35,16 +36,29 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
     let claims = Claims::new(EventSender::new(|_| {}).with_read_only(true), runtime);
     let opener = MysqlOpener::new(target, runtime, claims);
     let settings = dial::with_stall_timeout(runtime, QUERY_TIMEOUT, read_settings(&opener)).await;
-    let (settings, tables) = settings
+    let (server, settings, tables) = settings
         .unwrap_or(Err(timed_out))
         .map_err(|error| error.with_engine(Mysql::NAME))?;
 
     let value = |name: &str| settings.get(name).map_or("", String::as_str);
-    let mut findings = vec![Finding::ok(
-        "mysql.version",
-        "the server supports locks",
-        value("version"),
-    )];
+    let mut findings = vec![check_version(&server)];
+    if products::is_vitess(&server.version) {
+        return Ok(findings);
+    }
+    if server.has_counter_per_server {
+        let observed = "the lock table lacks AUTO_ID_CACHE=1";
+        findings.push(
+            Finding::warning(
+                "mysql.counter",
+                "the servers do not share their counter",
+                observed,
+            )
+            .means(format!(
+                "Locks work only while all clients use one server: {COUNTER_RISK}."
+            ))
+            .remedy(format!("# {COUNTER_REMEDY}")),
+        );
+    }
 
     let flush = value("innodb_flush_log_at_trx_commit");
     findings.push(if flush == "1" {
@@ -85,6 +99,24 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
     findings.push(check_autoinc(value("innodb_autoinc_lock_mode")));
     findings.push(check_dedicated(&name, &tables));
     Ok(findings)
+}
+
+fn check_version(server: &ServerSettings) -> Finding {
+    let id = "mysql.version";
+    let version = &server.version;
+
+    if products::is_vitess(version) {
+        return Finding::danger(id, "Vitess is not supported", version)
+            .means("It rejects the assignments to user variables that every write has.")
+            .remedy("# keep locks in another store");
+    }
+    if !server.skips_locked_rows {
+        let observed = format!("{version} cannot skip locked rows");
+        return Finding::warning(id, "each write needs a commit of its own", observed)
+            .means("A client can renew fewer locks, and a transaction that blocks the row of one lock can cost it the others.")
+            .remedy("# upgrade to MySQL 8 or MariaDB 10.6");
+    }
+    Finding::ok(id, "the server supports locks", version)
 }
 
 fn check_galera(cluster: &str, nodes_reached: usize) -> Finding {
@@ -184,7 +216,7 @@ fn check_dedicated(name: &str, tables: &[String]) -> Finding {
 /// Reads the settings that affect locks, and the names of the tables.
 async fn read_settings(
     opener: &MysqlOpener,
-) -> Result<(BTreeMap<String, String>, Vec<String>), Error> {
+) -> Result<(ServerSettings, BTreeMap<String, String>, Vec<String>), Error> {
     let (mut conn, settings) = opener.connect().await?;
     let setup_sql = opener.setup_sql(&settings);
     let to_error = |error| errors::statement_error(error, &setup_sql);
@@ -196,6 +228,7 @@ async fn read_settings(
         .await
         .map_err(to_error)?;
     Ok((
+        settings,
         rows.into_iter().collect(),
         database::list_tables(&mut conn).await.map_err(to_error)?,
     ))

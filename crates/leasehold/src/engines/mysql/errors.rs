@@ -2,9 +2,10 @@
 
 use super::config::Target;
 use super::error_codes::{self, NO_SUCH_TABLE};
+use super::products;
 #[cfg(feature = "tls")]
 use super::tls::Tls;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::net::dial;
 #[cfg(feature = "tls")]
 use crate::net::tls::Remedies;
@@ -24,6 +25,11 @@ pub(super) fn needs_reconnect(error: &MyError) -> bool {
 /// feature disabled, as TiDB may. It has executed none of them.
 pub(super) fn rejects_multi_statement(error: &MyError) -> bool {
     matches!(error, MyError::Server(server) if [1064, 8130].contains(&server.code))
+}
+
+/// True for a syntax error, or a feature that the server says it lacks.
+pub(super) fn lacks_syntax(error: &MyError) -> bool {
+    matches!(error, MyError::Server(server) if [1064, 1235].contains(&server.code))
 }
 
 /// True if the statement that failed with this error has certainly had no effect.
@@ -47,6 +53,22 @@ pub(super) fn statement_error(error: MyError, setup_sql: &str) -> Error {
 
     let code = error_codes::effective_code(server.code, &server.message);
     error_codes::statement_error(code, setup_sql).caused_by(server.clone())
+}
+
+/// Maps the error of a statement that prepares a connection to a server with this `VERSION()`.
+pub(super) fn setup_error(error: MyError, setup_sql: &str, version: &str) -> Error {
+    let lacks_syntax = lacks_syntax(&error);
+    let error = statement_error(error, setup_sql);
+
+    if error.kind() == ErrorKind::Unsupported && products::is_vitess(version) {
+        return error.with_hint("Vitess is not supported: keep locks in another store");
+    }
+    if lacks_syntax {
+        return error.with_hint(&format!(
+            "its version {version} lacks SQL that locks need: use MySQL 5.7 or MariaDB 10.6, or newer"
+        ));
+    }
+    error
 }
 
 /// The error for a request that was not sent, because it exceeds `max_allowed_packet`.

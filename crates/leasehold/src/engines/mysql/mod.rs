@@ -1,4 +1,4 @@
-//! The store for MySQL 8 or newer, and MariaDB 10.6 or newer.
+//! The store for MySQL and MariaDB.
 //!
 //! Each lock is one row of `leasehold_lock`, whose `body` is the lock's record: its holders and
 //! waiters as text. Each write draws a new number from the table's auto-increment counter. That
@@ -20,6 +20,7 @@ mod location;
 mod lone_write;
 mod outcome;
 mod page;
+mod products;
 mod put;
 mod session;
 mod settings;
@@ -39,7 +40,7 @@ use crate::engines::record::support::batch_statement::{Statement, StatementKind}
 use crate::engines::record::support::link::{IoTask, Link, Opener};
 use crate::error::Error;
 use crate::net::dial;
-use crate::runtime::Runtime;
+use crate::runtime::{Runtime, Unpoisoned};
 use crate::url::CredentialSource;
 use config::Target;
 use leasehold_core::table::Edit;
@@ -48,10 +49,9 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error as MyError, OptsBuilder, Row, Value, from_row_opt};
 use put::Texts;
 use session::{IDLE_TIMEOUT, Session};
-use settings::{AUTOINC_REMEDY, AUTOINC_RISK, ServerSettings};
+use settings::ServerSettings;
 use std::io::ErrorKind as IoErrorKind;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 /// Connects to the database at `url`: `mysql://[user[:password]@]host[:port]/database`, or
@@ -157,6 +157,10 @@ impl BatchDatabase for MysqlOpener {
         // A name occurs up to eight times in the SQL, in hex.
         const MAX_EXPANSION: usize = 16;
 
+        if !session.settings.skips_locked_rows {
+            // Only the first statement of a batch always fits.
+            return 0;
+        }
         session.settings.max_packet / MAX_EXPANSION
     }
 
@@ -199,6 +203,13 @@ impl BatchDatabase for MysqlOpener {
         statements: &[&Statement],
     ) -> Result<Vec<Option<Write>>, BatchError> {
         let session = MysqlOpener::session(link).await?;
+        if !session.settings.skips_locked_rows {
+            // A batch has more than one statement here only if it was formed for another server.
+            let mut results = vec![None; statements.len()];
+            results[0] = Some(self.execute(link, statements[0]).await?);
+            return Ok(results);
+        }
+
         match batch::execute(&session, statements, &self.claims).await {
             // A read-only client creates no table, and without one every lock is free. A load
             // returns its record as a `Conflict`.
@@ -231,6 +242,7 @@ fn select_sql(condition: &str) -> String {
 
 impl RecordStore for Mysql {
     const NAME: &'static str = "mysql";
+    const REJECTION_CAUSE: &'static str = "this server's auto-increment counter is probably behind that of another server, as on TiDB if the table lacks AUTO_ID_CACHE=1; send all clients to one server";
     const HAS_CHEAP_CONFLICTS: bool = true;
     /// A *fallback* uses this database while Redis is down, and keeps a record here that decides
     /// which of the two is in use. That needs the server's time with each read, and rows that do
@@ -252,11 +264,8 @@ impl RecordStore for Mysql {
     fn warnings(&self) -> Vec<String> {
         let opener = &self.batcher.database;
         let mut warnings = Vec::from_iter(opener.warning.get().cloned());
-
-        if opener.writes_lock_table.load(Ordering::Relaxed) && !opener.read_only {
-            warnings.push(format!(
-                "with innodb_autoinc_lock_mode = 0, {AUTOINC_RISK}: {AUTOINC_REMEDY}"
-            ));
+        if !opener.read_only {
+            warnings.extend_from_slice(&opener.server_warnings.locked());
         }
         warnings
     }
@@ -372,8 +381,8 @@ struct MysqlOpener {
     read_only: bool,
     /// Set if this client has created the table in a database that may be an application's.
     warning: OnceLock<String>,
-    /// [`ServerSettings::writes_lock_table`] of the latest connection.
-    writes_lock_table: AtomicBool,
+    /// The warnings about the server of the latest connection.
+    server_warnings: Mutex<Vec<String>>,
 }
 
 /// A client without work for this long stops its pings, which would keep a database from scaling
@@ -385,8 +394,7 @@ impl Opener for MysqlOpener {
 
     async fn open(self: &Arc<Self>) -> Result<(Session, IoTask), Error> {
         let (conn, settings) = self.target.credentials.on_login(self.connect().await)?;
-        self.writes_lock_table
-            .store(settings.writes_lock_table, Ordering::Relaxed);
+        *self.server_warnings.locked() = settings.warnings();
 
         let setup_sql = self.setup_sql(&settings);
         let claims = self.claims.clone();
@@ -413,7 +421,7 @@ impl MysqlOpener {
             read_only: claims.events.is_read_only(),
             claims,
             warning: OnceLock::new(),
-            writes_lock_table: AtomicBool::new(false),
+            server_warnings: Mutex::default(),
         }
     }
 
@@ -469,7 +477,8 @@ impl MysqlOpener {
 
     async fn prepare(&self, conn: &mut Conn, settings: &mut ServerSettings) -> Result<(), Error> {
         let setup_sql = self.setup_sql(settings);
-        let to_error = |error| errors::statement_error(error, &setup_sql);
+        let version = settings.version.clone();
+        let to_error = |error| errors::setup_error(error, &setup_sql, &version);
 
         // A role or the server may have different defaults. The lock timeouts of one second limit
         // how long a blocked statement delays the other requests on this connection.

@@ -1,6 +1,8 @@
 //! The server settings that a client cannot override, and must adapt to.
 
-use super::WRITABLE;
+use super::literals::fill;
+use super::products::{self, COUNTER_REMEDY, COUNTER_RISK};
+use super::{WRITABLE, errors};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error as MyError};
 use std::net::SocketAddr;
@@ -14,6 +16,8 @@ pub(super) const AUTOINC_REMEDY: &str =
 /// What a new connection has learned about its server.
 pub(super) struct ServerSettings {
     pub(super) address: SocketAddr,
+    /// The server's `VERSION()`.
+    pub(super) version: String,
     pub(super) is_writable: bool,
     /// The account, as `NAME@HOST`.
     pub(super) user: String,
@@ -27,6 +31,10 @@ pub(super) struct ServerSettings {
     /// True if a write can return its row. Not on Galera, whose rows are read after the commit,
     /// since only that decides a conflict between nodes.
     pub(super) returns_writes: bool,
+    /// True if the server has `NOWAIT` and `SKIP LOCKED`, which batches need.
+    pub(super) skips_locked_rows: bool,
+    /// True on TiDB if the lock table lacks `AUTO_ID_CACHE=1`.
+    pub(super) has_counter_per_server: bool,
 }
 
 impl ServerSettings {
@@ -35,25 +43,46 @@ impl ServerSettings {
         address: SocketAddr,
     ) -> Result<ServerSettings, MyError> {
         let sql = format!(
-            "SELECT {WRITABLE}, CURRENT_USER(), @@max_allowed_packet, @@innodb_autoinc_lock_mode = 0, VERSION() LIKE '%MariaDB%'"
+            "SELECT {WRITABLE}, CURRENT_USER(), @@max_allowed_packet, @@innodb_autoinc_lock_mode = 0, VERSION()"
         );
         let row = conn.query_first(sql).await?;
-        let (is_writable, user, server_limit, writes_lock_table, is_mariadb) =
-            row.unwrap_or((true, String::new(), usize::MAX, false, false));
+        let (is_writable, user, server_limit, writes_lock_table, version) =
+            row.unwrap_or((true, String::new(), usize::MAX, false, String::new()));
+        let is_mariadb = version.contains("MariaDB");
 
         // The URL can give the driver a limit of its own.
         let driver_limit = conn.opts().max_allowed_packet().unwrap_or(usize::MAX);
         let max_packet = driver_limit.min(server_limit);
         let is_galera = is_galera(conn).await?;
+        let has_counter_per_server = products::has_counter_per_server(conn, &version).await?;
         Ok(ServerSettings {
             address,
+            version,
             is_writable,
             user,
             max_packet,
             writes_lock_table,
             is_galera,
             returns_writes: is_mariadb && !is_galera,
+            skips_locked_rows: skips_locked_rows(conn).await?,
+            has_counter_per_server,
         })
+    }
+
+    /// The warnings for a client that takes locks on this server.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.writes_lock_table {
+            warnings.push(format!(
+                "with innodb_autoinc_lock_mode = 0, {AUTOINC_RISK}: {AUTOINC_REMEDY}"
+            ));
+        }
+        if self.has_counter_per_server {
+            warnings.push(format!(
+                "the lock table lacks AUTO_ID_CACHE=1, and {COUNTER_RISK}: {COUNTER_REMEDY}"
+            ));
+        }
+        warnings
     }
 }
 
@@ -61,4 +90,14 @@ impl ServerSettings {
 async fn is_galera(conn: &mut Conn) -> Result<bool, MyError> {
     let row: Option<(String, String)> = conn.query_first("SHOW VARIABLES LIKE 'wsrep_on'").await?;
     Ok(row.is_some_and(|(_, value)| value == "ON"))
+}
+
+async fn skips_locked_rows(conn: &mut Conn) -> Result<bool, MyError> {
+    let probe = fill(include_str!("sql/skip_locked.sql"), &[]);
+    match conn.query_drop(probe).await {
+        Err(error) if errors::lacks_syntax(&error) => Ok(false),
+        // The server has parsed the statement, although it may not allow it, as to a reader.
+        Ok(()) | Err(MyError::Server(_)) => Ok(true),
+        Err(error) => Err(error),
+    }
 }
