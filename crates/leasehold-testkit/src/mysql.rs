@@ -3,6 +3,7 @@
 use crate::process::{Process, TempFolder, free_port, read_text, wait_until};
 use crate::tool::Tool;
 use rustix::process::Signal;
+use std::path::Path;
 use std::process::Command;
 use std::sync::LazyLock;
 
@@ -34,16 +35,26 @@ static EMPTY_DATABASE: LazyLock<TempFolder> = LazyLock::new(|| {
 });
 
 /// The default redo log has about 100 MB, which each server would copy. MySQL also gets MariaDB's
-/// defaults: no binary log, and no second port.
+/// defaults: no binary log, and no second port. MySQL 5.7 lacks the `--loose` options.
 fn size_options() -> &'static [&'static str] {
     match *MYSQLD {
         Some(_) => &[
-            "--innodb-redo-log-capacity=16M",
+            "--loose-innodb-redo-log-capacity=16M",
             "--skip-log-bin",
-            "--mysqlx=OFF",
+            "--loose-mysqlx=OFF",
         ],
         None => &["--innodb-log-file-size=16M"],
     }
+}
+
+/// The MySQL 5.7 of conda-forge does not find the texts of its errors by itself.
+fn messages_option() -> Option<String> {
+    let prefix = Path::new(MYSQLD.as_deref()?).parent()?.parent()?;
+    let folder = prefix.join("share/mysql");
+    if !folder.join("english/errmsg.sys").exists() {
+        return None;
+    }
+    Some(format!("--lc-messages-dir={}", folder.display()))
 }
 
 /// A MariaDB or MySQL server that is killed on drop.
@@ -115,7 +126,8 @@ impl MysqlServer {
             options,
         ]
         .concat();
-        let command = command.into_iter().map(str::to_owned).collect();
+        let mut command: Vec<String> = command.into_iter().map(str::to_owned).collect();
+        command.extend(messages_option());
         let mut server = MysqlServer {
             process: None,
             port,

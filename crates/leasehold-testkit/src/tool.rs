@@ -26,6 +26,7 @@ pub enum Tool {
     Galera,
     OracleMysql,
     OracleMysql8,
+    OracleMysql57,
     Etcd,
     Etcd37,
     Zookeeper,

@@ -467,7 +467,38 @@ fn long_groups() -> Vec<Group> {
         Kind::Rust(restarts),
         Needs::for_all_tests(&[Tool::OracleMysql8]),
     ));
+    groups.extend(oldest_mysql_groups());
     groups
+}
+
+/// Returns the groups for MySQL 5.7, which ignores `CHECK`, and on which writes share no commit.
+fn oldest_mysql_groups() -> [Group; 2] {
+    let group = |name, modules, only| {
+        let selection = Selection {
+            only,
+            ..Selection::new(modules)
+        };
+        let needs = Needs::for_all_tests(&[Tool::OracleMysql57]);
+        Group::new(name, Kind::Rust(selection), needs)
+    };
+    let suites = [
+        "compatible_servers",
+        "conformance",
+        "deleted_records",
+        "free_rows",
+        "records",
+        "transactions",
+        "verify",
+    ];
+
+    [
+        group("mysql-5.7/suites", &suites, &["mysql"]),
+        group(
+            "mysql-5.7/limits",
+            &["doctor", "fence"],
+            &["old_mysql", "no_check_on_mysql"],
+        ),
+    ]
 }
 
 /// Returns the groups that repeat the tests of etcd and PostgreSQL on their newest versions.
@@ -636,7 +667,8 @@ mod tests {
                 &["etcd-3.7/faults", "etcd-3.7/suites"],
                 &["postgres-18/faults", "postgres-18/suites"],
                 &mysql,
-                &["verify_restarts/mysql-8"]
+                &["verify_restarts/mysql-8"],
+                &["mysql-5.7/suites", "mysql-5.7/limits"]
             ]
             .concat()
         );

@@ -63,7 +63,9 @@ pub fn of_rust_group(name: &str) -> Needs {
         "cross_process" | "nested" | "shared_store" => &[&[Redis, Postgres]],
         "databases" => &[&SQL],
         "fence" | "idle_clients" | "lock_sets" => &[&SQL, &[Redis]],
-        "free_rows" | "group_commit" | "transactions" => &[&SQL, &[Pgbouncer]],
+        "compatible_servers" | "free_rows" | "group_commit" | "transactions" => {
+            &[&SQL, &[Pgbouncer]]
+        }
         "many_locks" | "units" => &[&SQL, &[Pgbouncer, Redis]],
         "database_errors" | "database_limits" | "database_settings" => &[&SQL, &[Pgbouncer]],
         "deleted_records" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Pgbouncer]],

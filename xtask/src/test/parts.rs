@@ -88,7 +88,13 @@ pub const PARTS: [Part; 34] = [
     Part {
         name: "databases",
         description: "Oracle's MySQL, very many locks of one client, and migration tools",
-        groups: &["mysql-9", "many_locks", "migrations", "database_settings"],
+        groups: &[
+            "mysql-9",
+            "mysql-5.7",
+            "many_locks",
+            "migrations",
+            "database_settings",
+        ],
     },
     Part {
         name: "simulation",

@@ -145,6 +145,12 @@ const ETCD_3_7: GoProgram = GoProgram {
     version: "3.7.5",
 };
 
+const ORACLE_MYSQL_5_7: CondaPackage = CondaPackage {
+    name: "mysql",
+    version: "5.7.20",
+    ..ORACLE_MYSQL
+};
+
 const ORACLE_MYSQL_8: CondaPackage = CondaPackage {
     version: "8.0.33",
     ..ORACLE_MYSQL
@@ -248,6 +254,10 @@ pub fn recipe(tool: Tool) -> Recipe {
         Tool::OracleMysql8 => Recipe {
             variable: Some("LEASEHOLD_MYSQL_SERVER"),
             ..conda("MySQL 8", ORACLE_MYSQL_8, 50).requiring(&[Tool::Mariadb])
+        },
+        Tool::OracleMysql57 => Recipe {
+            variable: Some("LEASEHOLD_MYSQL_SERVER"),
+            ..conda("MySQL 5.7", ORACLE_MYSQL_5_7, 85).requiring(&[Tool::Mariadb])
         },
         Tool::Etcd => apt(
             "etcd",

@@ -92,10 +92,8 @@ async fn mysql_rejects_stale_holder() {
 fn mysql_without_check() -> MysqlServer {
     let server = MysqlServer::start_with(&["--sql-mode="]);
     let create_table = Dialect::MySql.create_table();
-    server.query(&format!(
-        "CREATE DATABASE app; USE app;\n{create_table};
-         ALTER TABLE leasehold_fence DROP CONSTRAINT a_newer_holder_has_written"
-    ));
+    let (columns, _) = create_table.split_once(",\n  CONSTRAINT").unwrap();
+    server.query(&format!("CREATE DATABASE app; USE app;\n{columns})"));
     server
 }
 

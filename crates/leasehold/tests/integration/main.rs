@@ -12,6 +12,8 @@ mod client_api;
 #[cfg(feature = "_servers")]
 mod cluster;
 mod compatibility;
+#[cfg(feature = "_servers")]
+mod compatible_servers;
 mod conformance;
 mod connect;
 #[cfg(feature = "_servers")]

@@ -7,6 +7,7 @@ mod keys;
 mod lifecycle;
 mod output;
 mod permissions;
+mod products;
 mod replication;
 mod settings;
 mod topology;
