@@ -267,10 +267,10 @@ pub(crate) fn log(host: usize, text: impl Into<String>) {
     });
 }
 
-pub(crate) fn count_request(host: usize, method: &str) {
+pub(crate) fn count_request(host: usize, request: impl Hash) {
     with(|history| {
         history.requests[host] += 1;
-        (now(), host, method).hash(&mut history.hasher);
+        (now(), host, request).hash(&mut history.hasher);
     });
 }
 

@@ -185,6 +185,8 @@ pub struct SearchResult {
     pub scenarios: u64,
     /// The failing seeds in order, with their first violations.
     pub failures: Vec<(u64, Violation)>,
+    /// Each seed in order, with its [`History::digest`].
+    pub digests: Vec<(u64, u64)>,
     /// The sum over all scenarios.
     pub waiting: WaitingTime,
 }
@@ -224,6 +226,7 @@ impl Campaign {
                 let mut result = result.lock().unwrap_or_else(PoisonError::into_inner);
                 result.scenarios += 1;
                 result.waiting += history.waiting;
+                result.digests.push((seed, history.digest()));
                 result.failures.extend(
                     history
                         .violations
@@ -239,6 +242,7 @@ impl Campaign {
 
         let mut result = result.into_inner().unwrap_or_else(PoisonError::into_inner);
         result.failures.sort_by_key(|(seed, _)| *seed);
+        result.digests.sort_unstable();
         result
     }
 

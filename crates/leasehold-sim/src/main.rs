@@ -1,14 +1,15 @@
 //! The command behind `cargo xtask sim`.
 //!
 //! A scenario is one simulated run, which a `Campaign` generates from a seed. The command searches a
-//! range of seeds, replays one, or measures a crowd of waiters. It fails if a guarantee is
-//! violated.
+//! range of seeds, replays one, or measures overloads or a crowd of waiters. It fails if a guarantee
+//! is violated.
 
 use clap::{Parser, Subcommand};
 use leasehold_sim::{
-    Campaign, Control, CrowdFigures, Scenario, SearchOptions, SearchResult, Size, StoreKind,
-    Timeline, run, run_traced, shrink,
+    Campaign, Control, CrowdFigures, Overload, Scenario, SearchOptions, SearchResult, Size,
+    StoreKind, Timeline, run, run_traced, shrink,
 };
+use std::ops::Range;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -34,6 +35,12 @@ struct Args {
     /// Scenarios of 10 to 200 clients, instead of 2 to 6.
     #[arg(long)]
     crowds: bool,
+    /// Prints each seed's digest, which changes with any request, or with its time.
+    #[arg(long, conflicts_with = "seed")]
+    digests: bool,
+    /// Plays the overloads of the seeds instead, and prints their figures and digests.
+    #[arg(long, conflicts_with_all = ["seed", "crowds", "control"])]
+    overloads: bool,
     /// Gives every client a deliberate bug.
     #[arg(long, value_enum, value_name = "BUG")]
     control: Option<Control>,
@@ -41,6 +48,12 @@ struct Args {
     search: SearchOptions,
     #[command(subcommand)]
     scenario: Option<FixedScenario>,
+}
+
+impl Args {
+    fn seed_range(&self) -> Range<u64> {
+        self.from..self.from.saturating_add(self.seeds)
+    }
 }
 
 #[derive(Subcommand)]
@@ -73,6 +86,7 @@ fn main() -> ExitCode {
     let passed = match (&args.scenario, args.seed) {
         (Some(scenario), seed) => run_crowd(scenario, seed.unwrap_or(0), args.trace),
         (None, Some(seed)) => replay(campaign, seed, &args),
+        (None, None) if args.overloads => run_overloads(args.seed_range()),
         (None, None) => search(campaign, &args),
     };
     if passed {
@@ -115,6 +129,17 @@ fn run_crowd(scenario: &FixedScenario, seed: u64, is_traced: bool) -> bool {
     history.violations.is_empty()
 }
 
+fn run_overloads(seeds: Range<u64>) -> bool {
+    let mut has_passed = true;
+    for seed in seeds {
+        for broken in Overload::generate(seed).check() {
+            println!("  broken: {broken}");
+            has_passed = false;
+        }
+    }
+    has_passed
+}
+
 fn replay(campaign: Campaign, seed: u64, args: &Args) -> bool {
     let mut scenario = campaign.scenario(seed);
     let violation = run(&scenario).violations.into_iter().next();
@@ -143,9 +168,15 @@ fn search(campaign: Campaign, args: &Args) -> bool {
     let SearchResult {
         scenarios,
         failures,
+        digests,
         waiting,
-    } = campaign.search_with(args.from..args.from.saturating_add(args.seeds), args.search);
+    } = campaign.search_with(args.seed_range(), args.search);
     let elapsed = started.elapsed();
+    if args.digests {
+        for (seed, digest) in digests {
+            println!("seed {seed}: digest {digest:016x}");
+        }
+    }
     for (seed, violation) in &failures {
         let scenario = campaign.scenario(*seed);
         let store = scenario.store;

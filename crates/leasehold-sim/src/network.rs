@@ -243,7 +243,7 @@ pub(crate) fn send(
     };
     Box::pin(async move {
         sleep(with(|network| network.handshake_time(pool))).await;
-        history::count_request(host, &request.method);
+        history::count_request(host, (&request.method, &request.target, &request.body));
         let is_first = with(|network| !network.last_arrivals.contains_key(&pool));
         let arrival = with(|network| network.schedule_request(route, pool));
         let (sender, response) = oneshot::channel();

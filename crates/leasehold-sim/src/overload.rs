@@ -74,6 +74,8 @@ pub struct OverloadFigures {
     pub regains_order: bool,
     /// The requests of all clients.
     pub requests: u64,
+    /// See [`History::digest`](crate::History::digest).
+    pub digest: u64,
 }
 
 /// What a run must reach, unless a long hold blocks the lock.
@@ -229,6 +231,7 @@ impl Overload {
             regains_order: later_grants.len() == ORDERED_CLIENTS as usize
                 && later_grants.is_sorted(),
             requests: history.requests.iter().sum(),
+            digest: history.digest(),
         }
     }
 

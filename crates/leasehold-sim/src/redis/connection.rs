@@ -208,7 +208,7 @@ impl Deployment {
         };
         let reply = reply.unwrap_or_else(|| self.execute(session, args));
         if is_lock_command(args) || args[0] == "WAIT" {
-            history::count_request(route.host, &args[0]);
+            history::count_request(route.host, args);
             history::trace(route.host, || {
                 let host = server.map(ServerId::host).unwrap_or_default();
                 format!("{host} {:?} -> {reply:?}", abbreviate(args))

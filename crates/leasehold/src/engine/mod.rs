@@ -426,6 +426,17 @@ pub struct ClientInfo {
 impl ClientInfo {
     /// Describes the current process.
     pub fn this_process(label: Option<String>) -> ClientInfo {
+        // A simulated run must send the same bytes in every process.
+        #[cfg(feature = "_simulation")]
+        if crate::runtime::hooks::current().is_some() {
+            return ClientInfo {
+                host: "simulated".to_owned(),
+                pid: 1,
+                program: "simulated".to_owned(),
+                label,
+            };
+        }
+
         let host = crate::runtime::system::host_name();
         let path = std::env::current_exe().ok();
         let program = path
