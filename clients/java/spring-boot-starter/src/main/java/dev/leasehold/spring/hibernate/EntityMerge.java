@@ -3,6 +3,7 @@ package dev.leasehold.spring.hibernate;
 import java.lang.reflect.Parameter;
 import java.util.ArrayList;
 import java.util.Collections;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
@@ -187,7 +188,13 @@ final class EntityMerge {
     }
 
     SessionHistory history = refresh.history;
-    Set<String> written = history.directWritesSince(entity.note, ManagedEntity.tablesOf(persister));
+    Set<String> tables = new HashSet<>();
+    for (String table : ManagedEntity.tablesOf(persister)) {
+      tables.add(table);
+      tables.add(SqlText.candidate(table));
+    }
+
+    Set<String> written = history.directWritesSince(entity.note, tables);
     written.addAll(entity.note.savedElsewhere);
 
     List<SelectableMapping> selectables = new ArrayList<>();

@@ -80,6 +80,11 @@ final class SqlText {
     return unqualified.replace("\"", "").replace("`", "").toLowerCase(Locale.ROOT);
   }
 
+  /** In a {@link Write}, stands for a table that is written only if it has the column. */
+  static String candidate(String table) {
+    return "?" + table;
+  }
+
   /** Returns whether the application has written the query, and not Hibernate. */
   boolean isNative() {
     return !text.contains("1_0.");
@@ -153,9 +158,12 @@ final class SqlText {
       return Set.of(new Write(ALL, ALL));
     }
 
-    Set<String> assigned = names(ASSIGNMENT, text);
-    Set<Write> writes = new HashSet<>();
-    Matcher target = TARGET.matcher(text);
+    MultiTableWrites multiTable = new MultiTableWrites(text);
+    Set<Write> writes = new HashSet<>(multiTable.writes());
+    String remainder = multiTable.remainder();
+
+    Set<String> assigned = names(ASSIGNMENT, remainder);
+    Matcher target = TARGET.matcher(remainder);
     while (target.find()) {
       for (String column : columnsWrittenBy(target.group("verb"), assigned)) {
         writes.add(new Write(simpleName(target.group("name")), column));
