@@ -27,6 +27,7 @@ mod holder;
 mod lease;
 mod local_queue;
 mod name;
+pub mod overload;
 mod policy;
 pub mod quorum;
 mod request;

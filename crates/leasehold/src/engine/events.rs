@@ -7,9 +7,10 @@
 
 use super::Reply;
 use super::labels::Labels;
-use super::overload::{OverloadDetector, Restriction};
+use super::overload::OverloadDetector;
 use super::overload_marks::OverloadMarks;
 use super::usage::UsageCounter;
+use leasehold_core::overload::Restriction;
 use leasehold_core::{ClaimId, Grant, Instant, ReqNo};
 use std::cell::RefCell;
 use std::collections::VecDeque;

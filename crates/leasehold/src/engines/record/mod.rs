@@ -4,10 +4,11 @@
 //! the core's rules, and the store only swaps the text. Each store implements [`store::RecordStore`].
 //! Redis uses this engine too, for locks with several permits.
 //!
-//! `engine` and `support` do not know each other. Both use `claims`, and all three use `store`.
+//! `engine` uses `pacing`, and neither knows `support`. All three use `claims`, and all four `store`.
 
 pub(crate) mod claims;
 mod engine;
+mod pacing;
 pub(crate) mod store;
 pub(crate) mod support;
 

@@ -4,18 +4,21 @@ mod activity;
 mod cached_record;
 mod open_claim;
 mod open_locks;
+mod requests;
 mod uncontended;
+mod waiter;
 
 pub(crate) use activity::Sleeper;
 pub(crate) use cached_record::CachedRecord;
-pub(crate) use open_claim::{ForeignQueue, OpenClaim, Stage};
+pub(crate) use open_claim::{ForeignQueue, OpenClaim};
 pub(crate) use uncontended::UncontendedHold;
+pub(crate) use waiter::WaiterEvent;
 
 use super::store::Notification;
 use crate::engine::{Event, EventSender};
 use crate::runtime::{Runtime, Unpoisoned};
 use activity::Activity;
-use leasehold_core::{ClaimId, PermitRequest, ResourceName};
+use leasehold_core::{ClaimId, Instant, PermitRequest, ResourceName};
 use open_locks::OpenLocks;
 use rustc_hash::FxHashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -78,6 +81,28 @@ impl Claims {
             .is_some_and(|open| !open.is_granted())
     }
 
+    /// When the notification of this claim's grant arrived, if there was one.
+    pub(crate) fn pushed_at(&self, claim: ClaimId) -> Option<Instant> {
+        self.open().get(&claim)?.pushed_at()
+    }
+
+    pub(crate) fn cache_hold(&self, claim: ClaimId, cached: Option<UncontendedHold>) {
+        if let Some(open) = self.open().get_mut(&claim) {
+            open.set_uncontended(cached);
+        }
+    }
+
+    /// True if this client holds a mutex that other claims have wanted too.
+    pub(crate) fn holds_contended(&self, name: &ResourceName) -> bool {
+        let claims = self.open();
+        let has_record = |claim| {
+            claims
+                .get(&claim)
+                .is_some_and(OpenClaim::has_contended_record)
+        };
+        self.locks().claims_of(name).any(has_record)
+    }
+
     pub(crate) fn holds_any_lock(&self) -> bool {
         self.open().values().any(OpenClaim::is_granted)
     }
@@ -110,9 +135,7 @@ impl Claims {
         if let Event::Granted(grant) = &event
             && let Some(open) = self.open().get_mut(&grant.claim)
         {
-            open.stage = Stage::Granted {
-                pushed_at: Some(self.runtime.now()),
-            };
+            open.on_event(WaiterEvent::Pushed(self.runtime.now()));
         }
         self.events.send(event);
     }

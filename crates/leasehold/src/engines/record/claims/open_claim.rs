@@ -2,6 +2,7 @@
 
 use super::cached_record::CachedRecord;
 use super::uncontended::UncontendedHold;
+use super::waiter::{WaiterEvent, WaiterState};
 use leasehold_core::{Instant, PermitRequest, ResourceName};
 
 #[derive(Debug)]
@@ -9,7 +10,7 @@ pub(crate) struct OpenClaim {
     pub(super) name: ResourceName,
     pub(super) arrived_at: Instant,
     pub(crate) want: PermitRequest,
-    pub(crate) stage: Stage,
+    state: WaiterState,
     pub(crate) foreign_queue: ForeignQueue,
     known_record: Option<KnownRecord>,
     /// When its last claim request started, unless that request's outcome is unknown.
@@ -20,17 +21,6 @@ pub(crate) struct OpenClaim {
     pub(crate) first_append: Option<(u64, Instant)>,
     /// True if one of its requests got no reply, and may still be executed.
     pub(crate) lost_reply: bool,
-}
-
-/// How far a claim has come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stage {
-    /// It is new, or has a queue entry.
-    Queueing,
-    /// It found the queue full, and so refreshes no queue entry.
-    OutsideQueue,
-    /// `pushed_at` is when a notification of the grant arrived.
-    Granted { pushed_at: Option<Instant> },
 }
 
 /// A claim's relation to the queue of another engine, whose client holds the lock.
@@ -58,7 +48,7 @@ impl OpenClaim {
             name,
             arrived_at,
             want,
-            stage: Stage::Queueing,
+            state: WaiterState::New,
             foreign_queue: ForeignQueue::Absent,
             known_record: None,
             requested_at: None,
@@ -67,27 +57,24 @@ impl OpenClaim {
         }
     }
 
-    pub(crate) fn is_granted(&self) -> bool {
-        matches!(self.stage, Stage::Granted { .. })
+    pub(crate) fn on_event(&mut self, event: WaiterEvent) {
+        self.state = self.state.after(event);
     }
 
-    pub(crate) fn mark_granted(&mut self) {
-        if !self.is_granted() {
-            self.stage = Stage::Granted { pushed_at: None };
-        }
+    pub(crate) fn is_granted(&self) -> bool {
+        self.state.is_granted()
     }
 
     pub(crate) fn is_outside_queue(&self) -> bool {
-        self.stage == Stage::OutsideQueue
+        self.state == WaiterState::Outside
     }
 
-    /// Records whether a waiter may have a queue entry.
-    pub(crate) fn set_admitted(&mut self, is_admitted: bool) {
-        self.stage = match self.stage {
-            Stage::Granted { .. } => return,
-            _ if is_admitted => Stage::Queueing,
-            _ => Stage::OutsideQueue,
-        };
+    /// When the notification of its grant arrived, if there was one.
+    pub(super) fn pushed_at(&self) -> Option<Instant> {
+        match self.state {
+            WaiterState::Granted { pushed_at } => pushed_at,
+            _ => None,
+        }
     }
 
     /// Keeps a claim that is in the foreign queue there after its current reply.

@@ -16,13 +16,13 @@
 use super::edits::EditOutcome;
 use super::locks::Locks;
 use crate::engine::{Operation, Reply, Request};
-use crate::engines::record::claims::{CachedRecord, OpenClaim, Stage};
+use crate::engines::record::claims::{CachedRecord, OpenClaim};
 use crate::engines::record::store::text;
 use crate::engines::record::store::{EditSupport, Notification, RecordStore, Stored, Write};
 use crate::error::Error;
 use leasehold_core::hand_off::{HandOff, pending_joins};
 use leasehold_core::table::{HoldEntry, Record};
-use leasehold_core::{ClaimId, Instant, ReleaseMode, ReleaseReply, ResourceName};
+use leasehold_core::{ClaimId, ReleaseMode, ReleaseReply};
 use std::time::Duration;
 
 const PLAIN_RELEASE: Operation = Operation::Release(ReleaseMode::Own {
@@ -44,11 +44,11 @@ impl<S: RecordStore> Locks<S> {
         Ok(match write {
             None => EditOutcome::NotSent,
             Some(Write::Done(_)) => {
-                self.rtt.add_write(sent_at, now);
+                self.pacer.rtt.add_write(sent_at, now);
                 EditOutcome::Executed(vec![Reply::Release(Ok(ReleaseReply::Released))])
             }
             Some(Write::Appended(stored) | Write::Conflict(stored)) => {
-                self.rtt.add_read(now.since(sent_at));
+                self.pacer.rtt.add_read(now.since(sent_at));
                 EditOutcome::Rejected(CachedRecord::from_reply(stored, (sent_at, now)))
             }
         })
@@ -60,8 +60,8 @@ impl<S: RecordStore> Locks<S> {
         let release = &requests[0];
         let is_contended_release = release.operation == PLAIN_RELEASE
             && release.want.capacity() == 1
-            && self.pushed_at(release.claim).is_some();
-        if !self.hands_off() || !is_contended_release || self.may_overtake_claim(requests) {
+            && self.claims.pushed_at(release.claim).is_some();
+        if !self.hands_off() || !is_contended_release || self.claims.may_overtake_claim(requests) {
             return None;
         }
 
@@ -123,17 +123,10 @@ impl<S: RecordStore> Locks<S> {
         pending_joins(&old.text, old.time_base, record, old.now)
     }
 
-    /// When the notification of this claim's grant arrived, if there was one.
-    fn pushed_at(&self, claim: ClaimId) -> Option<Instant> {
-        match self.claims.open().get(&claim)?.stage {
-            Stage::Granted { pushed_at } => pushed_at,
-            _ => None,
-        }
-    }
-
     /// True if the claim of this release got its grant from the queue only recently.
     fn is_hot(&self, release: &Request) -> bool {
-        self.pushed_at(release.claim)
+        self.claims
+            .pushed_at(release.claim)
             .is_some_and(|at| self.runtime.now().since(at) <= release.terms.max_extension_age())
     }
 
@@ -165,17 +158,6 @@ impl<S: RecordStore> Locks<S> {
             return Some(record);
         }
         None
-    }
-
-    /// True if this client holds a mutex that other claims have wanted too.
-    pub(super) fn holds_contended(&self, name: &ResourceName) -> bool {
-        let claims = self.claims.open();
-        let has_record = |claim| {
-            claims
-                .get(&claim)
-                .is_some_and(OpenClaim::has_contended_record)
-        };
-        self.claims.locks().claims_of(name).any(has_record)
     }
 
     /// Returns the message for the next waiter, if `request` has released a hot mutex, and so has

@@ -11,10 +11,8 @@
 //!   blocks may wait in that mutex's queue, the *foreign queue*.
 
 mod access;
-mod admission;
 mod apply;
 mod backlog;
-mod contention;
 mod durable;
 mod edit_plan;
 mod edits;
@@ -25,12 +23,10 @@ mod list;
 mod locks;
 mod pauses;
 mod poller;
-mod rtt;
 mod step;
 mod sweep;
 mod sweep_pace;
 mod update;
-mod waiters;
 mod write_path;
 
 pub(crate) use durable::lost_before_durable;
@@ -39,11 +35,11 @@ use crate::engine::{
     Capabilities, Context, Engine, EngineFuture, Inspection, Operation, Parked, Reach, Reply,
     Request, cannot_arbitrate, is_success,
 };
-use crate::engines::record::claims::{Claims, ForeignQueue};
+use crate::engines::record::claims::{Claims, ForeignQueue, WaiterEvent};
+use crate::engines::record::pacing::is_waiting_claim;
 use crate::engines::record::store::RecordStore;
 use crate::error::Error;
 use crate::runtime::Unpoisoned;
-use admission::is_waiting_claim;
 use backlog::Backlog;
 use futures_util::future::join;
 use leasehold_core::access::{AccessReply, AccessRequest};
@@ -164,7 +160,7 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
                 .claims
                 .register(request.claim, &request.resource, request.want);
         }
-        self.shared.locks.set_renewing(&request, true);
+        self.shared.locks.claims.set_renewing(&request, true);
 
         // One task serves each name, which keeps the requests for a lock in order.
         if let Some(queue) = queues.by_name.get_mut(&request.resource) {
@@ -437,7 +433,7 @@ impl<S: RecordStore> Shared<S> {
 
     /// Sends a reply, once a grant is as durable as the request requires.
     fn confirm_and_reply(self: &Arc<Self>, request: Request, reply: Reply) {
-        self.locks.set_renewing(&request, false);
+        self.locks.claims.set_renewing(&request, false);
         if request.durability == Durability::Server || !is_grant(&reply) {
             return self.reply(request, reply);
         }
@@ -446,7 +442,7 @@ impl<S: RecordStore> Shared<S> {
         // request.
         let shared = Arc::clone(self);
         self.locks.runtime.spawn(async move {
-            let reply = durable::confirm(&shared.locks.store, &request, reply).await;
+            let reply = durable::confirm(&*shared.locks.store, &request, reply).await;
             shared.reply(request, reply);
         });
     }
@@ -465,7 +461,7 @@ impl<S: RecordStore> Shared<S> {
                 open.requested_at = None;
             }
             if is_grant(&reply) {
-                open.mark_granted();
+                open.on_event(WaiterEvent::Granted);
             }
             self.locks
                 .claims
@@ -504,7 +500,7 @@ impl<S: RecordStore> Shared<S> {
         }
 
         if matches!(reply, Reply::Release(Ok(_))) {
-            self.locks.refill_queue(&request);
+            self.locks.pacer.refill_queue(&request);
         }
         self.locks.claims.events.send(request.reply_event(reply));
     }

@@ -1,16 +1,15 @@
 //! Pauses the edits of a record, among which no swap could succeed.
 //!
-//! A client that needs a swap pauses them itself. One of version 0.6.0 or earlier cannot, and closes
-//! the record only once it holds or waits. Its non-blocking claims and force-releases leave no trace
-//! while they fail, so a very busy record also gets a *gap* for them: a pause without a swap.
+//! A client that needs a swap pauses them itself. Those that cannot get a *gap*: see
+//! [`Pacer::due_gap`](crate::engines::record::pacing::Pacer::due_gap).
 
 use super::locks::Locks;
 use crate::engines::record::claims::CachedRecord;
+use crate::engines::record::pacing::MAX_OLD_BACKOFF_DELAY;
 use crate::engines::record::store::{EditSupport, RecordStore, Stored, Write};
 use crate::error::Error;
 use leasehold_core::table::{Edit, EditState, Record};
 use leasehold_core::{Instant, ResourceName};
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A pause ends with its client's swap. These limit the delay if that client dies first.
@@ -21,15 +20,6 @@ const MAX_PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between two reads of a paused record.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The longest delay between two attempts of an old client near its store.
-const OLD_BACKOFF_LIMIT: Duration = Duration::from_millis(16);
-
-/// The time between two gaps, in lengths of a gap. That is about half of a request's timeout.
-const GAP_SPACING: u32 = 36;
-
-/// A record is very busy if the claims of so many clients have arrived within two round trips.
-const BUSY_CLIENTS: usize = 4;
-
 impl<S: RecordStore> Locks<S> {
     /// Stops the edits of an open record until its next swap. Returns the record to swap.
     pub(super) async fn pause_edits(
@@ -38,8 +28,8 @@ impl<S: RecordStore> Locks<S> {
         mut cached: CachedRecord,
         deadline: Instant,
     ) -> Result<CachedRecord, Error> {
-        let pause =
-            (self.rtt.estimate() * PAUSE_ROUND_TRIPS).clamp(MIN_PAUSE_TIMEOUT, MAX_PAUSE_TIMEOUT);
+        let pause = (self.pacer.rtt.estimate() * PAUSE_ROUND_TRIPS)
+            .clamp(MIN_PAUSE_TIMEOUT, MAX_PAUSE_TIMEOUT);
 
         while let EditState::Open { capacity, .. } = cached.stored.edit_state() {
             let edit = Edit {
@@ -49,7 +39,7 @@ impl<S: RecordStore> Locks<S> {
             let sent_at = self.runtime.now();
             let write = self
                 .store
-                .edit(name, &edit, self.max_edit_delay(name))
+                .edit(name, &edit, self.pacer.max_edit_delay(name))
                 .await?;
             let request_window = (sent_at, self.runtime.now());
 
@@ -81,13 +71,13 @@ impl<S: RecordStore> Locks<S> {
         let now = self.runtime.now();
         let give_up_at = now + deadline.since(now) / 2;
         while let EditState::Paused(end) = cached.stored.edit_state()
-            && self.runtime.now() + self.rtt.estimate() < give_up_at
+            && self.runtime.now() + self.pacer.rtt.estimate() < give_up_at
         {
             // A pause that ends so soon is a gap, which rarely ends early.
             let time_left = end
                 .since(cached.stored.now)
-                .saturating_sub(self.rtt.estimate());
-            let is_gap = time_left <= OLD_BACKOFF_LIMIT * 2;
+                .saturating_sub(self.pacer.rtt.estimate());
+            let is_gap = time_left <= MAX_OLD_BACKOFF_DELAY * 2;
             self.runtime
                 .sleep(if is_gap { time_left } else { POLL_INTERVAL })
                 .await;
@@ -96,31 +86,20 @@ impl<S: RecordStore> Locks<S> {
         Ok(cached)
     }
 
-    /// Starts a gap if the edited record is very busy, and was not swapped for a long time.
+    /// Starts a gap in the edits of this record if one is due.
     pub(super) async fn leave_gap(&self, name: &ResourceName, record: &Record, stored: &Stored) {
-        let read_and_swap = self.rtt.estimate() * 2;
-        let gap = OLD_BACKOFF_LIMIT + read_and_swap;
-        if stored.now.since(stored.time_base) < gap * GAP_SPACING {
+        let Some(gap) = self.pacer.due_gap(record, stored) else {
             return;
-        }
+        };
 
-        let holds = record.holds.iter().map(|hold| (hold.claim, hold.since));
-        let entries = record.places.iter().map(|entry| (entry.claim, entry.since));
-        let recent = holds
-            .chain(entries)
-            .filter(|(_, since)| stored.now.since(*since) < read_and_swap);
-        let clients: BTreeSet<u64> = recent.map(|(claim, _)| claim.client()).collect();
-
-        if clients.len() >= BUSY_CLIENTS {
-            // If this fails, the next edit tries again.
-            let edit = Edit {
-                pause: gap,
-                ..self.new_edit(name, record.capacity, Vec::new())
-            };
-            let pause = self.store.edit(name, &edit, Duration::ZERO);
-            self.runtime
-                .timeout_at(self.runtime.now() + gap, pause)
-                .await;
-        }
+        // If this fails, the next edit tries again.
+        let edit = Edit {
+            pause: gap,
+            ..self.new_edit(name, record.capacity, Vec::new())
+        };
+        let pause = self.store.edit(name, &edit, Duration::ZERO);
+        self.runtime
+            .timeout_at(self.runtime.now() + gap, pause)
+            .await;
     }
 }

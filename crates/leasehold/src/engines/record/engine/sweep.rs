@@ -105,7 +105,7 @@ impl Sweeper {
         };
 
         // A sweep would occupy the connection while other clients wait for the release.
-        while !locks.holds_contended(name) && !self.is_stopped.load(Ordering::Relaxed) {
+        while !locks.claims.holds_contended(name) && !self.is_stopped.load(Ordering::Relaxed) {
             let started = runtime.now();
             let sweep = self.sweep_page(locks, &schedule.after, &mut sizes);
             let result = Runtime::timeout(PAGE_TIMEOUT, sweep).await;

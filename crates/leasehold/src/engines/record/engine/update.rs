@@ -1,8 +1,8 @@
 //! Applies requests to a copy of a record by the core's rules, without I/O.
 
-use super::admission::{entry_of, is_waiting_claim};
 use crate::engine::{Operation, Request};
 use crate::engines::record::claims::CachedRecord;
+use crate::engines::record::pacing::{entry_of, is_waiting_claim};
 use leasehold_core::table::{Outcome, Record, RecordReply, RecordRequest, Tokens};
 use leasehold_core::{ClaimId, ClaimReply, Grant, Instant, ReleaseMode};
 

@@ -7,6 +7,7 @@
 //! A holder "of another engine", or *foreign* holder, has the lock without a record: a plain Redis
 //! mutex, another library's lock, or another program's Kubernetes Lease.
 
+mod edit_support;
 mod notification;
 mod page;
 mod queue_limit;
@@ -16,6 +17,7 @@ mod stored;
 pub(crate) mod tests;
 pub(crate) mod text;
 
+pub(crate) use edit_support::EditSupport;
 pub(crate) use notification::Notification;
 pub(crate) use page::{Page, PageRequest};
 pub(crate) use queue_limit::QueueLimit;
@@ -260,15 +262,6 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     }
 
     fn close(&self);
-}
-
-/// The lines of a record that a store can edit in place.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum EditSupport {
-    None,
-    /// Only while no claim waits.
-    Holders,
-    HoldersAndWaiters,
 }
 
 /// How the engine controls a store's batches: it gives renewals priority, and reports timeouts.

@@ -208,7 +208,8 @@ impl Locks {
         }
         if let Some(restriction) = self.events.restriction(request.claim, self.runtime.now()) {
             let harmless_len = restriction.harmless_len(conn.round_trip(), self.runtime.now());
-            call = call.with_queue_limit(restriction.turn_limit(&request).max(harmless_len));
+            call =
+                call.with_queue_limit(restriction.turn_limit(request.operation).max(harmless_len));
         }
 
         let script = Script::new(request, conn, call, on_claim_reply);

@@ -5,13 +5,11 @@
 //! once per heartbeat. So the queue admits only as many waiters as the measured round-trip time
 //! (RTT) of a write allows. An edit cannot conflict, but its commit takes the record's time. The other
 //! waiters stay outside the queue: they only read, and are unordered.
-//!
-//! A record's `places` are its queue entries, and a request's `place_margin` is its heartbeat
-//! interval.
 
+use super::old_clients::has_mostly_old_waiters;
 use super::rtt::MIN_SAMPLES;
 use crate::engine::{Operation, Request};
-use crate::engines::record::store::{Stored, text};
+use crate::engines::record::store::Stored;
 use leasehold_core::table::{QueueEntry, Record};
 use leasehold_core::{Instant, ReqNo};
 use std::collections::BTreeSet;
@@ -109,13 +107,6 @@ pub(super) fn is_long(record: &Record, now: Instant) -> bool {
     record.places.len() >= MIN_LONG_QUEUE_LEN && is_old(&record.places[0])
 }
 
-/// A restricted claim would never find a short queue beside clients that do not back off.
-fn has_mostly_old_waiters(record: &Record, stored: &Stored) -> bool {
-    let clients = text::ClientLines::new(&stored.text, "");
-    let is_old = |entry: &&QueueEntry| clients.never_yields(entry.claim.client());
-    record.places.iter().filter(is_old).count() * 2 > record.places.len()
-}
-
 pub(super) fn waiting_clients(record: &Record) -> BTreeSet<u64> {
     record
         .places
@@ -132,7 +123,7 @@ fn has_room_for_client(record: &Record, request: &Request, limit: usize) -> bool
 }
 
 /// Workers that queue again after each hold would take every vacancy, so latecomers have a quota of
-/// their own. It grows beside clients with a higher limit, such as nearer ones or those of 0.7.0.
+/// their own. It grows beside clients with a higher limit, such as nearer or older ones.
 fn has_room_for_latecomer(record: &Record, now: Instant, request: &Request, limit: usize) -> bool {
     let mut latecomers = 0;
     let mut refreshed: usize = 0;
@@ -165,7 +156,7 @@ pub(crate) fn is_waiting_claim(request: &Request) -> bool {
     matches!(request.operation, Operation::Claim(options) if options.wait)
 }
 
-pub(super) fn entry_of<'a>(
+pub(crate) fn entry_of<'a>(
     record: &'a Record,
     now: Instant,
     request: &Request,
@@ -179,6 +170,7 @@ mod tests {
     use super::Admission::{Admitted, Lottery, Rejected};
     use super::*;
     use crate::engine::ClientInfo;
+    use crate::engines::record::store::text;
     use leasehold_core::{ClaimId, ClaimOptions, LeaseTerms, ResourceName};
     use std::time::Duration;
 

@@ -20,7 +20,7 @@ const MIN_COMMIT_TIME: Duration = Duration::from_millis(2);
 
 /// Estimates the round-trip time (RTT) of a write, including its commit.
 #[derive(Debug, Default)]
-pub(super) struct RttEstimator(Mutex<Estimates>);
+pub(crate) struct RttEstimator(Mutex<Estimates>);
 
 #[derive(Debug, Default)]
 struct Estimates {
@@ -41,14 +41,14 @@ struct Estimate {
 
 impl RttEstimator {
     /// Records a request that has written nothing.
-    pub(super) fn add_read(&self, sample: Duration) {
+    pub(crate) fn add_read(&self, sample: Duration) {
         let mut estimates = self.0.locked();
         estimates.forget_writes_if_faster(sample);
         estimates.reads.add(sample, GROWTH_PER_SAMPLE);
         estimates.requests.add(sample, GROWTH_PER_SAMPLE);
     }
 
-    pub(super) fn add_write(&self, sent_at: Instant, now: Instant) {
+    pub(crate) fn add_write(&self, sent_at: Instant, now: Instant) {
         let mut estimates = self.0.locked();
         let previous = estimates.last_write_at.replace(now).unwrap_or(now);
         let growth = now.since(previous).div_duration_f64(DOUBLING_INTERVAL);
@@ -62,7 +62,7 @@ impl RttEstimator {
     }
 
     /// Records a call that has written nothing, and may have taken several round trips.
-    pub(super) fn add_upper_bound(&self, bound: Duration) {
+    pub(crate) fn add_upper_bound(&self, bound: Duration) {
         let mut estimates = self.0.locked();
         estimates.forget_writes_if_faster(bound);
         estimates.reads.value = bound.min(estimates.reads.value);
@@ -70,18 +70,18 @@ impl RttEstimator {
     }
 
     /// How much longer a write takes than a read.
-    pub(super) fn commit_time(&self) -> Duration {
+    pub(crate) fn commit_time(&self) -> Duration {
         let write = self.estimate();
         let estimates = self.0.locked();
         let difference = write.saturating_sub(estimates.reads.value);
         difference.min(estimates.commits.value)
     }
 
-    pub(super) fn samples(&self) -> u32 {
+    pub(crate) fn samples(&self) -> u32 {
         self.0.locked().requests.samples
     }
 
-    pub(super) fn estimate(&self) -> Duration {
+    pub(crate) fn estimate(&self) -> Duration {
         let estimates = self.0.locked();
         if estimates.writes.samples < MIN_SAMPLES {
             return estimates.requests.value;

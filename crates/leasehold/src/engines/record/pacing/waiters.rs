@@ -1,15 +1,15 @@
-//! Paces a client's waiters: gathers the facts for [admission](super::admission), and acts on it.
+//! Gathers the facts for [admission](super::admission), and moves each waiter to its next state.
 
+use super::Pacer;
 use super::admission::{
     Admission, AdmissionFacts, decide, entry_of, is_long, is_waiting_claim, waiting_clients,
 };
-use super::locks::Locks;
 use super::rtt::MIN_SAMPLES;
-use crate::engine::overload::Restriction;
-use crate::engine::{Event, Operation, Request};
-use crate::engines::record::store::{EditSupport, QueueLimit, RecordStore, Stored, text};
+use crate::engine::{Event, Request};
+use crate::engines::record::claims::WaiterEvent;
+use crate::engines::record::store::{EditSupport, QueueLimit, Stored, text};
+use leasehold_core::overload::Restriction;
 use leasehold_core::table::Record;
-use std::time::Duration;
 
 /// More would make the record, and so each write, too large.
 const MAX_WAITERS_PER_WRITE: usize = 8;
@@ -20,25 +20,22 @@ const SLOW_COMMITS: u32 = 150;
 /// Each of these counts of RTTs that fills a heartbeat interval halves a waiter's chance to join.
 const SLOW_STORE_ROUND_TRIPS: [u32; 3] = [192, 96, 48];
 
-/// The round trips that a request must have left to measure the RTT, and to retry after a conflict.
+/// The round trips that a request must have left to measure the RTT.
 const SAMPLE_ROUND_TRIPS: u32 = 8;
-const RETRY_ROUND_TRIPS: u32 = 6;
 
-/// The first backoff lasts up to a read and a swap, less this, so that near stores hardly wait.
-const BACKOFF_REDUCTION: Duration = Duration::from_millis(10);
-const MIN_BACKOFF_LIMIT: Duration = Duration::from_micros(500);
-const MAX_BACKOFF_DOUBLINGS: usize = 5;
-
-impl<S: RecordStore> Locks<S> {
+impl Pacer {
     /// Returns how many waiters the queue admits.
     fn queue_limit(&self, record: &Record, stored: &Stored, request: &Request) -> usize {
-        if self.store.limits_writes() {
+        if (self.store.limits_writes)() {
             // The heartbeats of more waiters would leave no writes for the holder.
             return 1;
         }
 
         let heartbeat = request.terms.place_margin;
-        let writes = S::QUEUE_LIMIT.len_for(self.rtt.estimate(), heartbeat);
+        let writes = self
+            .store
+            .queue_limit
+            .len_for(self.rtt.estimate(), heartbeat);
         if record.places.len() < writes || !self.edits_waiters(record) {
             return writes;
         }
@@ -48,7 +45,8 @@ impl<S: RecordStore> Locks<S> {
         let per_write = per_client.min(MAX_WAITERS_PER_WRITE);
 
         // While the record stays closed, as in a cooldown, each heartbeat can fail a holder's swap.
-        if !self.is_open(stored) && !self.may_open(record, stored.now, &stored.text) {
+        let edits = self.store.edit_support;
+        if !edits.is_open(stored) && !edits.may_open(record, stored.now, &stored.text) {
             return writes * per_write;
         }
 
@@ -58,7 +56,7 @@ impl<S: RecordStore> Locks<S> {
     }
 
     fn edits_waiters(&self, record: &Record) -> bool {
-        self.edit_support == EditSupport::HoldersAndWaiters && record.capacity > 1
+        self.store.edit_support == EditSupport::HoldersAndWaiters && record.capacity > 1
     }
 
     /// True if the caller should read the record again to measure the RTT: the queue looks too full
@@ -80,7 +78,7 @@ impl<S: RecordStore> Locks<S> {
     }
 
     /// True if this request must not join the queue without knowing its length.
-    pub(super) fn must_read_first(&self, request: &Request) -> bool {
+    pub(crate) fn must_read_first(&self, request: &Request) -> bool {
         let now = self.runtime.now();
         let may_flood =
             self.long_queues.contains(&request.resource, now) && self.has_slow_commits(request);
@@ -89,21 +87,22 @@ impl<S: RecordStore> Locks<S> {
 
     /// True if writes beyond the queue limit would pile up behind the lock of the record's row.
     fn has_slow_commits(&self, request: &Request) -> bool {
-        S::HAS_COSTLY_EDITS && self.rtt.commit_time() * SLOW_COMMITS > request.terms.place_margin
+        self.store.has_costly_edits
+            && self.rtt.commit_time() * SLOW_COMMITS > request.terms.place_margin
     }
 
-    pub(super) fn restriction(&self, request: &Request) -> Option<Restriction> {
+    pub(crate) fn restriction(&self, request: &Request) -> Option<Restriction> {
         let now = self.runtime.now();
         self.claims.events.restriction(request.claim, now)
     }
 
-    pub(super) fn only_polls(&self, request: &Request) -> bool {
+    pub(crate) fn only_polls(&self, request: &Request) -> bool {
         self.restriction(request)
-            .is_some_and(|restriction| restriction.turn_limit(request) == 0)
+            .is_some_and(|restriction| restriction.turn_limit(request.operation) == 0)
     }
 
     /// Decides whether a waiting claim may join the queue or refresh its entry, and records that.
-    pub(super) fn admit(&self, record: &Record, stored: &Stored, request: &Request) -> bool {
+    pub(crate) fn admit(&self, record: &Record, stored: &Stored, request: &Request) -> bool {
         let now = self.runtime.now();
         let is_long = self.edits_waiters(record) && is_long(record, stored.now);
         if is_long {
@@ -121,8 +120,8 @@ impl<S: RecordStore> Locks<S> {
         let restriction = self.restriction(request);
         let facts = AdmissionFacts {
             limit,
-            max_len: S::QUEUE_LIMIT.max_len,
-            turn_limit: restriction.map(|restriction| restriction.turn_limit(request)),
+            max_len: self.store.queue_limit.max_len,
+            turn_limit: restriction.map(|restriction| restriction.turn_limit(request.operation)),
             harmless_len: restriction.map_or(0, |restriction| {
                 restriction.harmless_len(self.rtt.estimate(), now)
             }),
@@ -137,7 +136,11 @@ impl<S: RecordStore> Locks<S> {
         };
 
         if entry_of(record, stored.now, request).is_some() {
-            open.set_admitted(is_admitted);
+            open.on_event(if is_admitted {
+                WaiterEvent::Admitted
+            } else {
+                WaiterEvent::TurnedAway
+            });
 
             // A client whose waiters are all outside the queue cannot report them. But some of
             // those join as latecomers, which takes the queue beyond its limit.
@@ -146,8 +149,11 @@ impl<S: RecordStore> Locks<S> {
                 marks.mark(&request.resource, now);
             }
         } else if !is_admitted {
-            // A claim that outlasts its restriction joins as a new one would, without the lottery.
-            open.set_admitted(restriction.is_some());
+            open.on_event(if restriction.is_some() {
+                WaiterEvent::Restricted
+            } else {
+                WaiterEvent::TurnedAway
+            });
             open.requested_at = None;
         }
         is_admitted
@@ -165,7 +171,7 @@ impl<S: RecordStore> Locks<S> {
 
     /// Lets this client's oldest waiters outside join a queue that is running empty. They all poll
     /// at the same time, so the lock would otherwise be idle until then.
-    pub(super) fn refill_queue(&self, release: &Request) {
+    pub(crate) fn refill_queue(&self, release: &Request) {
         let mut locks = self.claims.locks();
         if !locks.has_outside_waiters(&release.resource) {
             return;
@@ -189,49 +195,11 @@ impl<S: RecordStore> Locks<S> {
 
         for claim in woken.into_iter().flatten() {
             if let Some(open) = self.claims.open().get_mut(&claim) {
-                open.set_admitted(true);
+                open.on_event(WaiterEvent::Invited);
                 // Its request must read the record, and not append to it.
                 open.requested_at = None;
             }
             self.claims.events.send(Event::AskAgain(claim));
         }
-    }
-
-    /// True if a request that has had a conflict has no time for another attempt.
-    pub(crate) fn is_out_of_time(&self, request: &Request) -> bool {
-        self.runtime.now() + self.rtt.estimate() * RETRY_ROUND_TRIPS > request.deadline
-    }
-
-    /// True if these requests should pause after a conflict, so that the holders can write. Only
-    /// claims that `record` has not granted pause. They do not if time is short, or if a renewal of
-    /// this client for the same lock is waiting behind them.
-    pub(crate) fn should_back_off(&self, requests: &[Request], record: &Record) -> bool {
-        let holds = |request: &Request| record.holds.iter().any(|hold| hold.claim == request.claim);
-        let is_claim = |request: &Request| matches!(request.operation, Operation::Claim(_));
-
-        requests
-            .iter()
-            .all(|request| is_claim(request) && !holds(request))
-            && !self.is_out_of_time(&requests[0])
-            && !self.claims.locks().is_renewing(&requests[0].resource)
-    }
-
-    /// Records whether a claim's renewal is pending. Ignores other requests.
-    pub(crate) fn set_renewing(&self, request: &Request, is_renewing: bool) {
-        if matches!(request.operation, Operation::Renew { .. }) {
-            self.claims
-                .locks()
-                .set_renewing(&request.resource, request.claim, is_renewing);
-        }
-    }
-
-    /// Returns a random delay after a conflict, during which the holders can write.
-    pub(crate) fn backoff(&self, attempt: usize, request: &Request) -> Duration {
-        let base = (self.rtt.estimate() * 2).saturating_sub(BACKOFF_REDUCTION);
-        let max_delay = base.max(MIN_BACKOFF_LIMIT) * (1 << attempt.min(MAX_BACKOFF_DOUBLINGS));
-
-        // The retry needs time before the deadline too.
-        let max_delay = max_delay.min(request.deadline.since(self.runtime.now()) / 3);
-        max_delay / 1000 * (self.runtime.random() % 1000) as u32
     }
 }
