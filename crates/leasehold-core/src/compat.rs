@@ -31,6 +31,12 @@ impl HoldPolicy {
     pub const LONGEST_BEAT: Duration = Self::DEFAULT_MAX_HEARTBEAT_INTERVAL;
 
     #[doc(hidden)]
+    #[deprecated = "renamed to entry_ttl"]
+    pub fn place_life(&self) -> Duration {
+        self.entry_ttl()
+    }
+
+    #[doc(hidden)]
     #[deprecated = "renamed to heartbeat_interval"]
     pub fn beat(&self) -> Duration {
         self.heartbeat_interval()

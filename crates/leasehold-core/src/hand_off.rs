@@ -145,7 +145,7 @@ fn is_ready(claim: ClaimId, lines: &[&str], base: Instant, now: Instant) -> bool
 /// Returns the queue entry that a line requests, unless that is not for a plain mutex.
 fn mutex_entry_of(line: &str, base: Instant) -> Option<QueueEntry> {
     let entry = read_line(line, base).places.pop()?;
-    (entry.asked.is_none() && entry.permits == 1).then_some(entry)
+    (entry.original_request().is_none() && entry.permits == 1).then_some(entry)
 }
 
 /// Returns the appended requests in `old_text` of the claims that have yet to join the queue of this

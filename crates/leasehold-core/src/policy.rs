@@ -154,7 +154,7 @@ impl HoldPolicy {
     }
 
     /// How long a queue entry lives after its last request arrived: three heartbeat intervals.
-    pub fn place_life(&self) -> Duration {
+    pub fn entry_ttl(&self) -> Duration {
         self.heartbeat_interval() * 3
     }
 }
@@ -236,7 +236,7 @@ mod tests {
                 ..HoldPolicy::default()
             };
             policy.check().unwrap();
-            assert!(policy.place_life() < policy.ttl);
+            assert!(policy.entry_ttl() < policy.ttl);
         }
     }
 }

@@ -44,15 +44,27 @@ pub struct LeaseTerms {
     pub ttl: Duration,
     /// The cooldown after a lost hold.
     pub lock_delay: Duration,
-    /// How long the store keeps a queue entry after this request: three heartbeat intervals, or the
-    /// TTL for a waiter that the Redis engine has reported as next in line.
+    /// The value that the method `entry_ttl` returns, under its earlier name.
+    #[doc(hidden)]
     pub place_life: Duration,
-    /// A waiter is granted only if its entry has at least this long left (one heartbeat interval).
-    /// Such a grant expires when the entry would have, and the waiter needs time to renew it.
+    /// The value that the method `heartbeat_interval` returns, under its earlier name.
+    #[doc(hidden)]
     pub place_margin: Duration,
 }
 
 impl LeaseTerms {
+    /// How long the store keeps a queue entry after this request: three heartbeat intervals, or the
+    /// TTL for a waiter that its engine has reported as next in line.
+    pub fn entry_ttl(&self) -> Duration {
+        self.place_life
+    }
+
+    /// The time between a waiter's requests. It is granted only if its entry has at least this long
+    /// left: such a grant expires when the entry would have, and the waiter needs time to renew it.
+    pub fn heartbeat_interval(&self) -> Duration {
+        self.place_margin
+    }
+
     /// How long after a queue entry was extended to the full TTL its grant needs no renewal: a
     /// twentieth of the TTL, and 250 ms at most. A hold can start with that much less than its TTL.
     pub fn max_extension_age(&self) -> Duration {
@@ -77,7 +89,7 @@ pub struct Grant {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LeaseSpan {
-    /// [`LeaseTerms::place_life`] from the send time of the claim request with this number. The
+    /// [`LeaseTerms::entry_ttl`] from the send time of the claim request with this number. The
     /// grant expires when the queue entry would have.
     FromClaim(ReqNo),
     /// This long from the send time of the request that this reply belongs to.

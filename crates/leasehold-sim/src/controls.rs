@@ -255,7 +255,7 @@ impl Engine for BuggyEngine {
             }
             (Control::DeadlineFromOlderRequest, Operation::Claim(_)) => {
                 let mut state = lock(&self.state);
-                if request.terms.place_life == ttl {
+                if request.terms.entry_ttl() == ttl {
                     state.extensions.insert(request.claim, request.number);
                 } else if let Some(extension) = state.extensions.remove(&request.claim) {
                     state.wrong_numbers.insert(request.claim, extension);

@@ -190,7 +190,7 @@ impl Random {
         let action = self.pick(&[Join, Try, Repeat, Renew, Leave, Leave]);
 
         let holders = record.holds.iter().map(|hold| hold.claim);
-        let waiters = record.places.iter().map(|entry| entry.claim).take(2);
+        let waiters = record.queue().iter().map(|entry| entry.claim).take(2);
         let claim = if action.is_new() == self.is_rare() {
             self.pick(&holders.chain(waiters).collect::<Vec<_>>())
         } else {

@@ -147,8 +147,8 @@ pub fn claim(keys: Keys, claim: ClaimId, terms: LeaseTerms, options: ClaimOption
         ceil_millis(terms.ttl).to_string(),
         ceil_millis(terms.lock_delay).to_string(),
         options.spare.to_string(),
-        ceil_micros(terms.place_life).to_string(),
-        ceil_micros(terms.place_margin).to_string(),
+        ceil_micros(terms.entry_ttl()).to_string(),
+        ceil_micros(terms.heartbeat_interval()).to_string(),
     ];
 
     Call {

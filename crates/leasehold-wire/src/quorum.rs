@@ -182,7 +182,7 @@ pub fn quorum_renew(
     }
 }
 
-/// Requests the gate. Its TTL is the lifetime of a queue entry (`place_life`), since its holder is
+/// Requests the gate. Its TTL is the lifetime of a queue entry (`entry_ttl`), since its holder is
 /// still a waiter, and keeps it with heartbeats.
 pub fn gate_claim(
     keys: &QuorumKeys,
@@ -191,7 +191,7 @@ pub fn gate_claim(
     options: ClaimOptions,
 ) -> Call {
     let terms = LeaseTerms {
-        ttl: terms.place_life,
+        ttl: terms.entry_ttl(),
         lock_delay: Duration::ZERO,
         ..terms
     };

@@ -64,8 +64,8 @@ pub fn edit(keys: Keys, edit: &Edit, new_life: Duration) -> Call {
         let terms = line.terms;
         let [ttl, life, margin, delay] = [
             terms.ttl,
-            terms.place_life,
-            terms.place_margin,
+            terms.entry_ttl(),
+            terms.heartbeat_interval(),
             terms.lock_delay,
         ]
         .map(ceil_micros);

@@ -180,7 +180,7 @@ impl<E: RequestError> Holder<E> {
     /// Converts a `LeaseSpan` to a lease on the local clock. `None` if the send time is unknown.
     ///
     /// `sent_at` is the send time of the request whose reply has `bound`; a pushed grant has none.
-    /// A grant from the queue (`FromClaim`) lasts for the `place_life` of the request it names.
+    /// A grant from the queue (`FromClaim`) lasts for the `entry_ttl` of the request it names.
     pub(super) fn resolve_lease(
         &self,
         bound: LeaseSpan,
@@ -195,7 +195,7 @@ impl<E: RequestError> Holder<E> {
                 let sent_at = self.sent_claims.sent_at(no)?;
                 Some(Lease {
                     sent_at,
-                    duration: self.terms_of(no).place_life,
+                    duration: self.terms_of(no).entry_ttl(),
                 })
             }
         }

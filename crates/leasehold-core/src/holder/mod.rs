@@ -414,13 +414,13 @@ impl<E: RequestError> Holder<E> {
     }
 
     /// The lease terms to send to the store. A *place* is a waiter's queue entry: it lasts
-    /// `place_life` after each request, and is granted only with at least `place_margin` left.
+    /// `entry_ttl` after each request, and is granted only with at least `heartbeat_interval` left.
     pub fn terms(&self) -> LeaseTerms {
         let policy = &self.params.policy;
         LeaseTerms {
             ttl: policy.ttl,
             lock_delay: policy.lock_delay,
-            place_life: policy.place_life(),
+            place_life: policy.entry_ttl(),
             place_margin: policy.heartbeat_interval(),
         }
     }

@@ -53,9 +53,9 @@ impl Releasing {
     /// for. A task's release and a withdrawal override some fields.
     pub(super) fn new(params: &Start, now: Instant) -> Releasing {
         let policy = &params.policy;
-        // The longest that the store keeps the claim: as a hold or as a queue entry (`place_life`),
+        // The longest that the store keeps the claim: as a hold or as a queue entry (`entry_ttl`),
         // and then for its lock delay. The extra 2 % below covers clock drift.
-        let lifetime = policy.ttl.max(policy.place_life()) + policy.lock_delay;
+        let lifetime = policy.ttl.max(policy.entry_ttl()) + policy.lock_delay;
         Releasing {
             next_release: Some(now),
             cooldown: Duration::ZERO,

@@ -135,13 +135,16 @@ impl Record {
         let mut holds = self.holds.iter();
         self.capacity > 1
             && holds.all(|hold| hold.state() == HoldState::Live && now < hold.lease_end)
-            && self.places.iter().all(|entry| entry.asked.is_none())
+            && self
+                .queue()
+                .iter()
+                .all(|entry| entry.original_request().is_none())
     }
 
     /// Opens the text that [`Record::write`] has made of an editable record.
     pub fn open_to_edits(&self, base: Instant, text: &mut String) {
         let lease_ends = self.holds.iter().map(|hold| hold.lease_end);
-        let entry_ends = self.places.iter().map(|entry| entry.end);
+        let entry_ends = self.queue().iter().map(|entry| entry.end);
         if let Some(until) = lease_ends.chain(entry_ends).min() {
             self.extend_header(text, 'e', offset(until, base));
         }
@@ -162,7 +165,10 @@ impl Record {
     /// The permits for which a claim holds or waits.
     pub fn permits_of(&self, claim: ClaimId) -> Option<u32> {
         let holds = self.holds.iter().map(|hold| (hold.claim, hold.permits));
-        let entries = self.places.iter().map(|entry| (entry.claim, entry.permits));
+        let entries = self
+            .queue()
+            .iter()
+            .map(|entry| (entry.claim, entry.permits));
         let (_, permits) = holds.chain(entries).find(|(other, _)| *other == claim)?;
         Some(permits)
     }
@@ -226,7 +232,7 @@ impl Edit {
     /// True if no claim waits before or after the edit.
     pub fn needs_no_queue(&self, record: &Record) -> bool {
         let has_new_claims = self.lines.iter().any(|line| line.action.is_new());
-        record.places.is_empty()
+        record.queue().is_empty()
             && (!has_new_claims || self.added_permits() <= record.free_permits())
     }
 
@@ -310,7 +316,9 @@ impl Edit {
             if record.is_held_by(line.claim) {
                 return Some(line.terms.ttl);
             }
-            record.permits_of(line.claim).map(|_| line.terms.place_life)
+            record
+                .permits_of(line.claim)
+                .map(|_| line.terms.entry_ttl())
         };
         let pause = (!self.pause.is_zero()).then_some(self.pause);
         self.lines.iter().filter_map(lifetime).chain(pause)

@@ -2,7 +2,7 @@
 //!
 //! A claim's capacity shows its kind: 1 for a mutex, `PermitRequest::READERS` for a read-write lock,
 //! and any other for a semaphore. A waiter's permits are converted to the capacity in use. Some
-//! waiters also keep their original request (`asked`), so that their own capacity can apply once no
+//! waiters also keep their original request, so that their own capacity can apply once no
 //! claim holds. Otherwise a single mutex would serialise a steady stream of readers forever.
 //!
 //! | In use | A waiter keeps its request if it is |
@@ -33,8 +33,9 @@ impl Record {
     /// [appended its line](Record::place_line). That line has no original request, and counts only for the
     /// capacity in use. If it is not enough, the waiter must write the whole record.
     pub fn knows_waiter(&self, claim: ClaimId, want: PermitRequest) -> bool {
-        let entry = self.places.iter().find(|entry| entry.claim == claim);
-        let is_complete = |entry: &QueueEntry| entry.asked.is_some() || !self.is_mixed();
+        let entry = self.queue().iter().find(|entry| entry.claim == claim);
+        let is_complete =
+            |entry: &QueueEntry| entry.original_request().is_some() || !self.is_mixed();
         self.capacity == want.capacity() && entry.is_some_and(is_complete)
     }
 
@@ -44,15 +45,15 @@ impl Record {
     pub fn hides_note(&self) -> impl Fn(&QueueEntry) -> bool + use<> {
         let is_rw = |entry: &QueueEntry| {
             entry
-                .asked
+                .original_request()
                 .is_some_and(|asked| asked.capacity() == PermitRequest::READERS)
         };
-        let has_rw = self.capacity == PermitRequest::READERS || self.places.iter().any(is_rw);
+        let has_rw = self.capacity == PermitRequest::READERS || self.queue().iter().any(is_rw);
 
         move |entry| {
             has_rw
                 && entry
-                    .asked
+                    .original_request()
                     .is_some_and(|asked| asked.is_other_kind(PermitRequest::READERS))
         }
     }
@@ -68,7 +69,11 @@ impl Record {
 
     /// True if a mutex is in use while claims of other kinds wait.
     fn is_mixed(&self) -> bool {
-        self.capacity == 1 && self.places.iter().any(|entry| entry.asked.is_some())
+        self.capacity == 1
+            && self
+                .queue()
+                .iter()
+                .any(|entry| entry.original_request().is_some())
     }
 
     /// Once no claim holds, the next waiter determines the kind of lock and its capacity. Waiters
@@ -80,10 +85,10 @@ impl Record {
 
         let before = self.capacity;
         let next = self
-            .places
+            .queue()
             .iter()
             .find(|entry| is_eligible(entry))
-            .and_then(|entry| entry.asked);
+            .and_then(|entry| entry.original_request());
         let Some(want) = next.filter(|want| want.capacity() > 1) else {
             return;
         };
@@ -91,22 +96,30 @@ impl Record {
         // A mutex waiter without an original request may be a client that only knows mutexes. With a larger
         // capacity, its renewal of one permit would free the others while it believes that it holds
         // alone. So the capacity stays 1 until no such waiter is left.
-        if before == 1 && self.places.iter().any(|entry| entry.asked.is_none()) {
+        if before == 1
+            && self
+                .queue()
+                .iter()
+                .any(|entry| entry.original_request().is_none())
+        {
             return;
         }
 
         // A waiter for some of a semaphore's permits may belong to an earlier version, which would
         // continue as a reader if the lock became a read-write lock. So the semaphore's capacity
         // stays, and readers use its permits, until no such waiter is left.
-        let is_partial = |entry: &QueueEntry| entry.asked.is_none() && entry.permits < before;
-        if before != PermitRequest::READERS && self.places.iter().any(is_partial) {
+        let is_partial =
+            |entry: &QueueEntry| entry.original_request().is_none() && entry.permits < before;
+        if before != PermitRequest::READERS && self.queue().iter().any(is_partial) {
             return;
         }
 
         let capacity = want.capacity();
         self.capacity = capacity;
         for entry in &mut self.places {
-            let asked = entry.asked.or(PermitRequest::new(entry.permits, before));
+            let asked = entry
+                .original_request()
+                .or(PermitRequest::new(entry.permits, before));
             entry.permits = asked.map_or(capacity, |asked| asked.permits_of(capacity));
             entry.asked = asked.filter(|asked| asked.is_other_kind(capacity));
         }

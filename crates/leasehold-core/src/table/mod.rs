@@ -40,7 +40,7 @@ pub use QueueEntry as Place;
 ///
 /// Every write first *settles* the record: it removes expired leases and queue entries, and grants
 /// to the longest prefix of the queue that fits. A waiter's grant expires when its queue entry
-/// would have. So an entry with less than its margin (`place_margin`) left is skipped: it keeps its
+/// would have. So an entry with less than a heartbeat interval left is skipped: it keeps its
 /// position, and the entries behind it can be granted. A record without holders and waiters is
 /// deleted immediately.
 ///

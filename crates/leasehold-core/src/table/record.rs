@@ -1,8 +1,7 @@
 //! The record of one resource: its holders, its queue, and the effect of each operation.
 //!
 //! A claim, renewal or release has three steps: `expire` removes what has run out, the operation
-//! changes the record, and `promote` grants the lock to the waiters that now fit. The queue is the
-//! field `places`.
+//! changes the record, and `promote` grants the lock to the waiters that now fit.
 //!
 //! `mixed_kinds` has the rules for claims that disagree about the kind of lock.
 
@@ -28,7 +27,8 @@ pub struct Record {
     pub capacity: u32,
     /// The holds, in the order of their grants.
     pub holds: Vec<HoldEntry>,
-    /// The queue, in arrival order.
+    /// The value that the method `queue` returns, under its earlier name.
+    #[doc(hidden)]
     pub places: Vec<QueueEntry>,
 }
 
@@ -72,9 +72,8 @@ pub struct QueueEntry {
     pub claim: ClaimId,
     /// How many permits it will get out of the capacity in use.
     pub permits: u32,
-    /// The claim's original request, kept while another kind of lock is in use (a
-    /// mutex, or as in [`PermitRequest::is_other_kind`]). Earlier versions may drop it, and the
-    /// claim's next request restores it.
+    /// The value that the method `original_request` returns, under its earlier name.
+    #[doc(hidden)]
     pub asked: Option<PermitRequest>,
     /// The number of the claim's latest request.
     pub no: ReqNo,
@@ -90,9 +89,14 @@ pub struct QueueEntry {
 }
 
 impl Record {
+    /// The queue, in arrival order.
+    pub fn queue(&self) -> &[QueueEntry] {
+        &self.places
+    }
+
     /// True if no claim holds or waits.
     pub fn is_idle(&self) -> bool {
-        self.holds.is_empty() && self.places.is_empty()
+        self.holds.is_empty() && self.queue().is_empty()
     }
 
     /// Returns each hold and queue entry as a lease, with its start and expiry. If a store has no
@@ -126,7 +130,7 @@ impl Record {
             .holds
             .iter()
             .map(|hold| hold.claim)
-            .chain(self.places.iter().map(|entry| entry.claim));
+            .chain(self.queue().iter().map(|entry| entry.claim));
         claims.map(ClaimId::client).collect()
     }
 
@@ -176,7 +180,7 @@ impl Record {
 
     /// How many claims wait ahead of this one, or in total if it is not in the queue.
     pub fn waiters_before(&self, now: Instant, claim: ClaimId) -> usize {
-        let waiting = self.places.iter().filter(|entry| now < entry.end);
+        let waiting = self.queue().iter().filter(|entry| now < entry.end);
         waiting.take_while(|entry| entry.claim != claim).count()
     }
 
@@ -205,7 +209,7 @@ impl Record {
             return None;
         }
         let index = self.cooldowns().checked_sub(1)?;
-        Some(self.places.get(index)?.claim)
+        Some(self.queue().get(index)?.claim)
     }
 
     /// As [`Table::claim`](super::Table::claim).
@@ -283,7 +287,7 @@ impl Record {
         let renewed = |block| Renewed {
             bound: LeaseSpan::FromSend(renewal.terms.ttl),
             block,
-            others_wait: !self.places.is_empty(),
+            others_wait: !self.queue().is_empty(),
         };
         Outcome::new(
             reserved.map_or(RenewReply::Lost, |block| {
@@ -304,7 +308,7 @@ impl Record {
         self.expire(now);
 
         let known = self.holds.iter().any(|hold| hold.claim == claim)
-            || self.places.iter().any(|entry| entry.claim == claim);
+            || self.queue().iter().any(|entry| entry.claim == claim);
 
         self.places.retain(|entry| entry.claim != claim);
         match mode {
@@ -391,7 +395,7 @@ impl Record {
             .filter(|hold| now < hold.end())
             .map(|hold| hold.view(now));
         let waiters = self
-            .places
+            .queue()
             .iter()
             .filter(|entry| now < entry.end)
             .map(|entry| entry.view(now));
@@ -422,8 +426,8 @@ impl Record {
             asked: self.must_keep_request(want).then_some(want),
             no: ask.no,
             since: now,
-            end: now + terms.place_life,
-            margin: terms.place_margin,
+            end: now + terms.entry_ttl(),
+            margin: terms.heartbeat_interval(),
             lock_delay: terms.lock_delay,
         };
 
@@ -456,8 +460,8 @@ impl Record {
 
         let mut grants = Vec::new();
         let mut index = 0;
-        while free > 0 && index < self.places.len() && !tokens.is_used_up() {
-            let entry = &self.places[index];
+        while free > 0 && index < self.queue().len() && !tokens.is_used_up() {
+            let entry = &self.queue()[index];
             if !is_eligible(entry) {
                 index += 1;
                 continue;
@@ -476,7 +480,7 @@ impl Record {
                     LeaseSpan::FromSend(request.terms.ttl),
                 ),
                 // Safe: the entry was refreshed after that request was sent, so it expires no
-                // sooner than `place_life` after the send time.
+                // sooner than `entry_ttl` after the send time.
                 None => (entry.end, LeaseSpan::FromClaim(entry.no)),
             };
 
@@ -591,9 +595,16 @@ impl HoldEntry {
 }
 
 impl QueueEntry {
+    /// The claim's original request, kept while another kind of lock is in use (a
+    /// mutex, or as in [`PermitRequest::is_other_kind`]). Earlier versions may drop it, and the
+    /// claim's next request restores it.
+    pub fn original_request(&self) -> Option<PermitRequest> {
+        self.asked
+    }
+
     /// Applies a later request of the same claim.
     pub(super) fn refresh(&mut self, new: &QueueEntry) {
-        // A grant names the entry's request number, and lasts for that request's `place_life` from
+        // A grant names the entry's request number, and lasts for that request's `entry_ttl` from
         // its send time. So a later request may shorten the entry, which ends an extension. One
         // that was overtaken must lower neither the number nor the expiry.
         if new.no > self.no {
@@ -609,9 +620,9 @@ impl QueueEntry {
         self.permits = new.permits;
         // Keep a mutex waiter's original request. Its heartbeat may arrive as an appended line of the record's
         // text, and such a line has none.
-        self.asked = new
-            .asked
-            .or(self.asked.filter(|asked| asked.capacity() == 1));
+        self.asked = new.original_request().or(self
+            .original_request()
+            .filter(|asked| asked.capacity() == 1));
     }
 
     fn into_hold(self, now: Instant, lease_end: Instant, token: Token) -> HoldEntry {

@@ -99,7 +99,7 @@ impl Record {
         }
 
         let hides_note = self.hides_note();
-        for entry in &self.places {
+        for entry in self.queue() {
             let QueueEntry {
                 claim,
                 permits,
@@ -118,7 +118,7 @@ impl Record {
                 "w {claim} {permits} {} {since} {end} {margin} {delay}",
                 no.0
             );
-            if let Some(asked) = entry.asked {
+            if let Some(asked) = entry.original_request() {
                 let mark = if hides_note(entry) { "?" } else { "" };
                 let _ = write!(text, " {mark}{} {}", asked.permits(), asked.capacity());
             }
@@ -134,8 +134,8 @@ impl Record {
             terms,
             ask,
         } = request;
-        let life = terms.place_life.as_micros();
-        let margin = terms.place_margin.as_micros();
+        let life = terms.entry_ttl().as_micros();
+        let margin = terms.heartbeat_interval().as_micros();
         let delay = terms.lock_delay.as_micros();
 
         alloc::format!(

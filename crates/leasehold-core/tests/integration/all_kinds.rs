@@ -142,7 +142,11 @@ impl Model {
                     .filter(|entry| hides_note(entry));
                 hidden.for_each(|entry| entry.asked = None);
                 // That release applies the first note to all waiters, if it can read every note.
-                let notes = self.record.places.iter().map(|entry| entry.asked);
+                let notes = self
+                    .record
+                    .queue()
+                    .iter()
+                    .map(|entry| entry.original_request());
                 let notes: Vec<PermitRequest> = notes.collect::<Option<_>>().unwrap_or_default();
                 if notes
                     .first()

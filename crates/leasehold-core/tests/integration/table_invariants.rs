@@ -237,7 +237,7 @@ impl Checker {
             ClaimReply::Queued(_) => {
                 assert!(wait, "a non-blocking claim does not queue");
                 let left = waiter.expect("a queued claim waits").left;
-                assert_eq!(left, terms.place_life, "an entry lasts as requested");
+                assert_eq!(left, terms.entry_ttl(), "an entry lasts as requested");
             }
             ClaimReply::Busy(blocker) => {
                 assert!(!wait && waiter.is_none());
@@ -450,7 +450,7 @@ impl Checker {
                 .expect("a granted claim was waiting");
             let waiter = before.waiters[position];
             assert!(
-                waiter.left >= self.terms[&grant.claim].place_margin,
+                waiter.left >= self.terms[&grant.claim].heartbeat_interval(),
                 "no waiter is granted below its margin"
             );
             let hold = find_hold(&after, grant.claim).unwrap();
@@ -469,7 +469,7 @@ impl Checker {
                 .filter(|entry| find_waiter(&after, entry.claim).is_some());
             for entry in earlier.filter(|entry| Some(entry.claim) != caller) {
                 assert!(
-                    entry.left < self.terms[&entry.claim].place_margin,
+                    entry.left < self.terms[&entry.claim].heartbeat_interval(),
                     "{entry:?} was passed over by {grant:?}"
                 );
             }
@@ -486,7 +486,8 @@ impl Checker {
             CAPACITIES[lock]
         );
         let is_eligible = |entry: &&ClaimView| {
-            Some(entry.claim) == caller || entry.left >= self.terms[&entry.claim].place_margin
+            Some(entry.claim) == caller
+                || entry.left >= self.terms[&entry.claim].heartbeat_interval()
         };
         if let Some(head) = view.waiters.iter().find(is_eligible) {
             assert!(

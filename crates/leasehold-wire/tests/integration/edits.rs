@@ -25,7 +25,7 @@ fn time_left(record: &Record) -> Duration {
         .holds
         .iter()
         .map(|hold| hold.lease_end + hold.lock_delay);
-    let ends = holds.chain(record.places.iter().map(|entry| entry.end));
+    let ends = holds.chain(record.queue().iter().map(|entry| entry.end));
     ends.max().unwrap().since(BASE + AGE)
 }
 

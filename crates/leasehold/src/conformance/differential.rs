@@ -175,9 +175,9 @@ impl Harness {
             .take_while(|waiter| waiter.claim != attempt.claim);
 
         if ahead.count() < 2 {
-            terms().place_margin
+            terms().heartbeat_interval()
         } else {
-            terms().place_life / 4
+            terms().entry_ttl() / 4
         }
     }
 

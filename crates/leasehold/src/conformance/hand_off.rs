@@ -2,8 +2,8 @@
 
 // Each `expect_` method sends one request and checks its reply. `expect_lost` sends a renewal, to
 // check that a claim does not hold the lock. A waiter's *place* is its queue entry, which lasts
-// `place_life` after each of its requests, or *asks*. A release grants the lock only to a waiter
-// whose entry has at least `place_margin` left.
+// `entry_ttl` after each of its requests, or *asks*. A release grants the lock only to a waiter
+// whose entry has at least `heartbeat_interval` left.
 
 use super::Store;
 use super::test_client::{
@@ -211,7 +211,7 @@ pub async fn a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank(stor
 
     let resource = unique_name(store);
     let holder = client.acquire(&resource).await;
-    let margin = long_terms().place_life - Duration::from_millis(200);
+    let margin = long_terms().entry_ttl() - Duration::from_millis(200);
     let mut late = client.attempt(&resource).with(LeaseTerms {
         place_margin: margin,
         ..long_terms()
@@ -253,7 +253,7 @@ pub async fn a_waiter_that_was_passed_over_is_granted_by_its_next_ask(store: &dy
 
     let resource = unique_name(store);
     let holder = client.acquire(&resource).await;
-    let margin = long_terms().place_life - Duration::from_millis(200);
+    let margin = long_terms().entry_ttl() - Duration::from_millis(200);
     let mut late = client.attempt(&resource).with(LeaseTerms {
         place_margin: margin,
         ..long_terms()

@@ -2,7 +2,7 @@
 
 // An attempt is one claim. Each `expect_` method sends one request and checks its reply.
 // `renew_as(true)` detaches a hold, and `via` sends a claim's requests through another client.
-// `store.world()` is the runtime, `about` a claim's client info, and `place_life` the lifetime of a
+// `store.world()` is the runtime, `about` a claim's client info, and `entry_ttl` the lifetime of a
 // queue entry.
 
 use super::Store;
@@ -151,7 +151,7 @@ fn assert_plausible(info: &ClaimInfo, elapsed: Duration) {
         "no claim may outlast the TTL, got {left:?}"
     );
     assert!(
-        left + elapsed + Duration::from_secs(1) >= long_terms().place_life,
+        left + elapsed + Duration::from_secs(1) >= long_terms().entry_ttl(),
         "no claim may expire sooner than a queue entry, got {left:?}"
     );
 }

@@ -5,8 +5,8 @@
 //! request and panics on an unexpected reply.
 //!
 //! `store.world()` is the runtime, with the clock and randomness. A *place* is a waiter's queue
-//! entry: it lasts `place_life` after each request, and is granted only with at least
-//! `place_margin` left. A *pushed* grant arrives as an event, and not in a reply.
+//! entry: it lasts `entry_ttl` after each request, and is granted only with at least
+//! `heartbeat_interval` left. A *pushed* grant arrives as an event, and not in a reply.
 
 use super::Requester;
 use super::Store;

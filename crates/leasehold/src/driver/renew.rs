@@ -79,12 +79,12 @@ impl Driver {
 }
 
 /// Returns the terms that a request carries. A *place* is a waiter's queue entry: it lasts
-/// `place_life` after each request, and is granted only with at least `place_margin` left.
+/// `entry_ttl` after each request, and is granted only with at least `heartbeat_interval` left.
 pub(crate) fn lease_terms(policy: &HoldPolicy) -> LeaseTerms {
     LeaseTerms {
         ttl: policy.ttl,
         lock_delay: policy.lock_delay,
-        place_life: policy.place_life(),
+        place_life: policy.entry_ttl(),
         place_margin: policy.heartbeat_interval(),
     }
 }

@@ -161,7 +161,7 @@ impl EventSender {
     pub fn and_capacity_to(self, outer: &EventSender) -> EventSender {
         EventSender {
             deliver: self.deliver,
-            // A wrapper may rely on each claim's `place_life` being constant, as the fallback does.
+            // A wrapper may rely on each claim's `entry_ttl` being constant, as the fallback does.
             on_next_in_line: self.on_next_in_line,
             ..outer.clone()
         }

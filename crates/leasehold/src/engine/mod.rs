@@ -46,7 +46,7 @@ pub type Reply = leasehold_core::Reply<Error>;
 ///
 /// **Settle first.** Every request first brings the resource's record up to the store's current
 /// time: it removes expired leases and queue entries, then grants in arrival order to the longest
-/// prefix of claims that fits. It never grants to an entry with less than its `place_margin` left,
+/// prefix of claims that fits. It never grants to an entry with less than a heartbeat interval left,
 /// because a waiter's grant expires when its entry would have, unless it is renewed in time.
 /// [`leasehold_core::Table`] is the reference implementation.
 ///

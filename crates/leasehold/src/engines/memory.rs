@@ -497,7 +497,7 @@ mod tests {
 
     fn terms() -> LeaseTerms {
         let policy = HoldPolicy::default();
-        let place_life = policy.place_life();
+        let place_life = policy.entry_ttl();
         let place_margin = policy.heartbeat_interval();
         LeaseTerms {
             ttl: policy.ttl,

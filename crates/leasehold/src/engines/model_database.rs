@@ -88,8 +88,8 @@ fn serialize_lines<S: Serializer>(lines: &[LineEdit], serializer: S) -> Result<S
         let durations = [
             terms.ttl,
             terms.lock_delay,
-            terms.place_life,
-            terms.place_margin,
+            terms.entry_ttl(),
+            terms.heartbeat_interval(),
         ];
         (
             line.action.as_str(),

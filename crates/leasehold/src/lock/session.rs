@@ -210,12 +210,12 @@ impl ClientSession {
             return Err(Error::unsupported(message).with_engine(capabilities.name));
         }
 
-        // A grant from the queue lasts as long as a queue entry (`place_life`, three heartbeat
+        // A grant from the queue lasts as long as a queue entry (`entry_ttl`, three heartbeat
         // intervals), counted from the waiter's last request. The store may make it up to two
         // intervals after that request. So more than two must be left once clock drift and the
         // safety margin are subtracted. Only the length matters here, so any start will do.
         let start = Instant::from_nanos(0);
-        let entry_deadline = self.driver.timing().deadline(start, policy.place_life());
+        let entry_deadline = self.driver.timing().deadline(start, policy.entry_ttl());
         if entry_deadline.since(start) > policy.heartbeat_interval() * 2 {
             return Ok(());
         }

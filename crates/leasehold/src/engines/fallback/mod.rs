@@ -492,9 +492,9 @@ impl Shared {
         let sent = SentClaim {
             store: access.store,
             epoch: access.epoch,
-            entry_ttl: request.terms.place_life,
+            entry_ttl: request.terms.entry_ttl(),
             may_hold_until: now,
-            grantable_until: Some(now + request.terms.place_life),
+            grantable_until: Some(now + request.terms.entry_ttl()),
         };
 
         // A claim never moves to another store or epoch, so the driver must make a new one.
@@ -506,10 +506,10 @@ impl Shared {
             return Route::Stale;
         }
 
-        // A grant from the queue lasts as long as the queue entry would have: `place_life` from
+        // A grant from the queue lasts as long as the queue entry would have: `entry_ttl` from
         // this request. Such a lease is not shortened afterwards, so the access lease must cover
         // all of it now.
-        let too_short = access.end.since(now) < request.terms.place_life;
+        let too_short = access.end.since(now) < request.terms.entry_ttl();
         let store_is_down = access.store == WhichStore::First && state.health.is_down();
         if too_short || self.is_failing_back(state, now) || store_is_down {
             return Route::NoAccess;

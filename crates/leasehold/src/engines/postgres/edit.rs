@@ -35,8 +35,8 @@ impl PgOpener {
             &column(edit, start_of),
             &column(edit, |line| i64::from(line.no.0)),
             &column(edit, |line| micros(line.terms.ttl)),
-            &column(edit, |line| micros(line.terms.place_life)),
-            &column(edit, |line| micros(line.terms.place_margin)),
+            &column(edit, |line| micros(line.terms.entry_ttl())),
+            &column(edit, |line| micros(line.terms.heartbeat_interval())),
             &column(edit, |line| micros(line.terms.lock_delay)),
         ];
 

@@ -149,7 +149,7 @@ impl Transaction<'_> {
         }
 
         // The capacity is the lock's total number of permits. It comes from the holders, or else
-        // from the first waiter, and is 0 for a free lock. The record's `places` are its waiters.
+        // from the first waiter, and is 0 for a free lock.
         let waiter_capacity = waiters.rows.first().map(|row| row.capacity);
         let capacity = holders
             .first()
@@ -299,9 +299,9 @@ impl Transaction<'_> {
         // read-write lock's permits. Those are stored *hidden*: in a form that such a version reads
         // as a request for all permits.
         let hides_note = record.hides_note();
-        for (row, old) in lock.waiters.rows.iter().zip(&lock.record.places) {
+        for (row, old) in lock.waiters.rows.iter().zip(lock.record.queue()) {
             let is_same = |new: &&QueueEntry| (new.claim, new.since) == (old.claim, old.since);
-            let Some(new) = record.places.get(paired).filter(is_same) else {
+            let Some(new) = record.queue().get(paired).filter(is_same) else {
                 self.rows.delete_waiter(row)?;
                 continue;
             };
@@ -325,7 +325,7 @@ impl Transaction<'_> {
         }
 
         // The remaining entries are new, and join the end of the whole queue, not of the window.
-        for (new, arrival) in record.places[paired..]
+        for (new, arrival) in record.queue()[paired..]
             .iter()
             .zip(lock.waiters.last_arrival + 1..)
         {

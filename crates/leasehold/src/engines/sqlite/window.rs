@@ -76,9 +76,9 @@ impl QueueWindow {
             entry.end.since(now) >= entry.margin && !requesters.contains(&entry.claim)
         };
         // A release that starts the n-th cooldown tells the n-th waiter to retry, so the window
-        // must include those waiters too. `places` is the queue.
+        // must include those waiters too.
         let blocker = record
-            .places
+            .queue()
             .iter()
             .skip(record.cooldowns())
             .find(is_eligible);

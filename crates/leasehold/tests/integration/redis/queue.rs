@@ -151,7 +151,7 @@ async fn queue_outlives_latest_entry_by_ttl_but_expires() {
     let server = RedisServer::start();
     let client = Client::open(&server.url()).await;
     client.hold("r").await;
-    let entry_ttl = u64::try_from(long_terms().place_life.as_micros()).unwrap();
+    let entry_ttl = u64::try_from(long_terms().entry_ttl().as_micros()).unwrap();
     let ttl = u64::try_from(long_terms().ttl.as_micros()).unwrap();
     let expiry = || {
         // Redis 6.2 has no PEXPIRETIME. A server pause between the two calls increases the sum.

@@ -364,7 +364,7 @@ impl Client {
             if let ClaimReply::Granted(_) = self.engine.claim(request.clone()).await.unwrap() {
                 return (request.claim, send_times[send_times.len() - 1] + terms.ttl);
             }
-            let heartbeat = self.runtime.now() + terms.place_margin;
+            let heartbeat = self.runtime.now() + terms.heartbeat_interval();
             while let Some(event) = self.recv(heartbeat.since(self.runtime.now())).await {
                 match event {
                     Event::Granted(Grant {
@@ -372,7 +372,7 @@ impl Client {
                         bound: LeaseSpan::FromClaim(n),
                         ..
                     }) if claim == request.claim => {
-                        return (claim, send_times[n.0 as usize] + terms.place_life);
+                        return (claim, send_times[n.0 as usize] + terms.entry_ttl());
                     }
                     _ => {}
                 }

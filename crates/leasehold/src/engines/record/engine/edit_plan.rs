@@ -80,7 +80,7 @@ pub(super) fn reply_to(line: &LineEdit, edited: &Record, now: Instant) -> Reply 
         (EditAction::Renew, Some(_)) => Reply::Renew(Ok(RenewReply::Renewed(Renewed {
             bound,
             block: None,
-            others_wait: !edited.places.is_empty(),
+            others_wait: !edited.queue().is_empty(),
         }))),
         (_, Some(hold)) => Reply::Claim(Ok(ClaimReply::Granted(Grant {
             claim: line.claim,

@@ -171,8 +171,8 @@ impl<S: RecordStore> Locks<S> {
             return None;
         }
 
-        let next = record.places.first()?;
-        if !self.is_hot(request) || next.asked.is_some() {
+        let next = record.queue().first()?;
+        if !self.is_hot(request) || next.original_request().is_some() {
             return None;
         }
         Some(Notification::next_in_line(next.claim))

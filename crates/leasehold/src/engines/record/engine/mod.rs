@@ -398,9 +398,8 @@ impl<S: RecordStore> Shared<S> {
 
         if replies.first().is_some_and(is_success) {
             let finished_at = runtime.now();
-            // `place_margin` is the heartbeat interval. A success that took half of it shows a
-            // backlog.
-            let timeout = first.terms.place_margin;
+            // A success that took half of a heartbeat interval shows a backlog.
+            let timeout = first.terms.heartbeat_interval();
             self.backlog
                 .on_success(finished_at, finished_at.since(now), timeout);
         }

@@ -118,7 +118,7 @@ impl Update {
 }
 
 /// The store's clock may be ahead of the cached time by up to `slack`. So that nothing expires
-/// early, the lease (`ttl`), the queue entry (`place_life`) and the cooldown (`keep`) are extended
+/// early, the lease (`ttl`), the queue entry (`entry_ttl`) and the cooldown (`keep`) are extended
 /// by that much.
 fn pad_request(request: &Request, cached: &CachedRecord) -> RecordRequest {
     let Request {

@@ -31,17 +31,17 @@ impl Pacer {
             return 1;
         }
 
-        let heartbeat = request.terms.place_margin;
+        let heartbeat = request.terms.heartbeat_interval();
         let writes = self
             .store
             .queue_limit
             .len_for(self.rtt.estimate(), heartbeat);
-        if record.places.len() < writes || !self.edits_waiters(record) {
+        if record.queue().len() < writes || !self.edits_waiters(record) {
             return writes;
         }
 
         // A client refreshes its entries with one edit.
-        let per_client = record.places.len() / waiting_clients(record).len();
+        let per_client = record.queue().len() / waiting_clients(record).len();
         let per_write = per_client.min(MAX_WAITERS_PER_WRITE);
 
         // While the record stays closed, as in a cooldown, each heartbeat can fail a holder's swap.
@@ -73,7 +73,7 @@ impl Pacer {
         let has_time = self.runtime.now() + rtt * SAMPLE_ROUND_TRIPS < request.deadline;
         samples < MIN_SAMPLES
             && is_waiting_claim(request)
-            && record.places.len() >= limit
+            && record.queue().len() >= limit
             && has_time
     }
 
@@ -88,7 +88,7 @@ impl Pacer {
     /// True if writes beyond the queue limit would pile up behind the lock of the record's row.
     fn has_slow_commits(&self, request: &Request) -> bool {
         self.store.has_costly_edits
-            && self.rtt.commit_time() * SLOW_COMMITS > request.terms.place_margin
+            && self.rtt.commit_time() * SLOW_COMMITS > request.terms.heartbeat_interval()
     }
 
     pub(crate) fn restriction(&self, request: &Request) -> Option<Restriction> {
@@ -144,7 +144,7 @@ impl Pacer {
 
             // A client whose waiters are all outside the queue cannot report them. But some of
             // those join as latecomers, which takes the queue beyond its limit.
-            if record.places.len() > limit || record.places.len() >= facts.max_len {
+            if record.queue().len() > limit || record.queue().len() >= facts.max_len {
                 let marks = &self.claims.events.monitoring().overload_marks;
                 marks.mark(&request.resource, now);
             }
@@ -162,7 +162,7 @@ impl Pacer {
     /// True with a chance of 1 in 2^`halvings`, or less on a slow store.
     fn wins_lottery(&self, request: &Request, halvings: usize) -> bool {
         let rtt = self.rtt.estimate();
-        let is_slow = |trips: &u32| rtt * *trips >= request.terms.place_margin;
+        let is_slow = |trips: &u32| rtt * *trips >= request.terms.heartbeat_interval();
         let slowness = SLOW_STORE_ROUND_TRIPS.into_iter().filter(is_slow).count();
         self.runtime
             .random()
@@ -183,7 +183,7 @@ impl Pacer {
             record
                 .places
                 .retain(|entry| entry.end.since(cached.stored.now) >= entry.margin);
-            record.places.len() >= self.queue_limit(&record, &cached.stored, release)
+            record.queue().len() >= self.queue_limit(&record, &cached.stored, release)
         });
         if is_full {
             return;

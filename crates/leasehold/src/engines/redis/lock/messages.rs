@@ -94,9 +94,9 @@ impl Locks {
 
         // The grant of a durable lock is reported only once the replicas or the disk confirm it.
         // That needs a new deadline, since the stored request may be overdue. The server grants
-        // only a queue entry that has at least `place_margin` left, so the lease began with that
+        // only a queue entry that has a heartbeat interval left, so the lease began with that
         // much.
-        request.deadline = now + request.terms.place_margin;
+        request.deadline = now + request.terms.heartbeat_interval();
         let events = self.events.clone();
         self.when_durable(request, move |confirmed| {
             // On failure, the reply to the next request reports the cause.

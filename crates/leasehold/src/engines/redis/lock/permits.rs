@@ -544,7 +544,7 @@ fn record_ttl(text: &str) -> Duration {
         .holds
         .iter()
         .map(|hold| hold.lease_end + hold.lock_delay);
-    let ends = holds.chain(record.places.iter().map(|entry| entry.end));
+    let ends = holds.chain(record.queue().iter().map(|entry| entry.end));
     ends.max().map_or(Duration::ZERO, |end| end.since(BASE))
 }
 
