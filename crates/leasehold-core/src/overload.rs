@@ -148,7 +148,8 @@ impl LockHistory {
     }
 
     fn back_off(&mut self, now: Instant, suspected_until: Instant, random: u64) {
-        let began_at = self.overload.map_or(now, |overload| overload.began_at);
+        let ongoing = self.suspected_overload(now);
+        let began_at = ongoing.map_or(now, |overload| overload.began_at);
         let max_delay = MAX_BACKOFF_DELAY.min(INITIAL_MAX_BACKOFF_DELAY + now.since(began_at));
 
         // Clients notice an overload together, and must not all return at once.
@@ -260,5 +261,19 @@ mod tests {
             Duration::ZERO
         ));
         assert!(!is_restricted_after("twtwtw", WAIT.timeout, recovery));
+    }
+
+    #[test]
+    fn only_a_lasting_overload_lengthens_the_backoff() {
+        let is_polling_after = |pause: Duration| {
+            let mut history = LockHistory::default();
+            play(&mut history, START, "twtw");
+            play(&mut history, START + pause, "twtw");
+            history.state(START + pause + INITIAL_MAX_BACKOFF_DELAY) == State::Polling
+        };
+        let suspicion = WAIT.waited * (RECOVERY_STEPS + 1) + SUSPICION_TIMEOUT;
+
+        assert!(is_polling_after(suspicion / 2));
+        assert!(!is_polling_after(suspicion));
     }
 }
