@@ -38,6 +38,12 @@ impl Call {
         self.with_wait_option("skippable")
     }
 
+    /// Says that the client of this [`claim`] call gets no notifications, but is no older version.
+    #[must_use]
+    pub fn polling(self) -> Call {
+        self.with_wait_option("polling")
+    }
+
     /// Lets the waiter of this [`claim`] call join only a queue of fewer than `limit` claims.
     #[must_use]
     pub fn with_queue_limit(self, limit: u32) -> Call {

@@ -40,6 +40,9 @@
 //! request. A grant skips that waiter while its channel has no receiver. Scripts up to 0.7.0 read
 //! the same number, and skip no such waiter. Redlock's gate and claims for permits are never marked.
 //!
+//! Any other mutex waiter has a leading zero in `<margin_us>`, which earlier scripts read as the same
+//! number. So an entry without either mark may be that of a client that never backs off.
+//!
 //! `PUBSUB NUMSUB` counts the receivers. If it is denied or finds none, an empty message decides,
 //! which also reaches subscribers to a pattern. From Redis 7 on, the script checks its permission
 //! first, so that heartbeats do not fill the `ACL LOG`. Locks work without it, so `doctor` does not

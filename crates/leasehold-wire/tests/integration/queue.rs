@@ -3,8 +3,8 @@
 use crate::support::{Connection, Server};
 use leasehold_core::{ClaimId, ClaimOptions, LeaseTerms, ReleaseMode, ReqNo, ResourceName};
 use leasehold_wire::{
-    ClaimOutcome, Keys, LockView, Push, ReleaseOutcome, RenewOutcome, Reply, Space, claim, inspect,
-    release, renew,
+    Call, ClaimOutcome, Keys, LockView, Push, ReleaseOutcome, RenewOutcome, Reply, Space, claim,
+    inspect, release, renew,
 };
 use std::time::Duration;
 
@@ -562,6 +562,29 @@ fn releaser_that_may_not_publish_skips_no_waiter() {
     lock.release(1);
 
     assert_eq!(lock.value(), format!("{next}+0"));
+}
+
+#[test]
+fn queue_limit_holds_behind_a_waiter_that_does_not_listen() {
+    let options = ClaimOptions {
+        no: ReqNo(1),
+        first: true,
+        wait: true,
+        spare: 0,
+    };
+
+    // One client cannot subscribe, and the other has subscribed through a proxy.
+    for as_new_client in [Call::polling, Call::skippable] {
+        let mut lock = Lock::held_by_first_claim();
+
+        for serial in [2, 3] {
+            let call = claim(lock.keys.clone(), claim_id(serial), LONG_TERMS, options);
+            lock.connection
+                .call(&as_new_client(call).with_queue_limit(1));
+        }
+
+        assert_eq!(lock.queue(), [2]);
+    }
 }
 
 #[test]

@@ -203,9 +203,11 @@ impl Locks {
         } else {
             claim(keys, request.claim, request.terms, options)
         };
-        if self.notifications.are_delivered() {
-            call = call.skippable();
-        }
+        call = if self.notifications.are_delivered() {
+            call.skippable()
+        } else {
+            call.polling()
+        };
         if let Some(restriction) = self.events.restriction(request.claim, self.runtime.now()) {
             let harmless_len = restriction.harmless_len(conn.round_trip(), self.runtime.now());
             call =
