@@ -63,6 +63,15 @@ impl Claims {
         Some(removed.name)
     }
 
+    /// Moves a claim to its next state. No other function changes that.
+    pub(crate) fn on_waiter_event(&self, claim: ClaimId, event: WaiterEvent) {
+        if let Some(open) = self.open().get_mut(&claim) {
+            open.on_event(event);
+            self.locks()
+                .set_outside(claim, open, open.is_outside_queue());
+        }
+    }
+
     /// Records that a claim has neither an entry nor its turn in the foreign queue.
     pub(crate) fn on_left_foreign_queue(&self, claim: ClaimId) {
         if let Some(open) = self.open().get_mut(&claim) {
@@ -79,6 +88,18 @@ impl Claims {
         self.open()
             .get(&claim)
             .is_some_and(|open| !open.is_granted())
+    }
+
+    /// `None` if the claim is not open.
+    pub(crate) fn is_outside_queue(&self, claim: ClaimId) -> Option<bool> {
+        Some(self.open().get(&claim)?.is_outside_queue())
+    }
+
+    /// Makes the claim's next request read the record, and not append to it.
+    pub(crate) fn require_read(&self, claim: ClaimId) {
+        if let Some(open) = self.open().get_mut(&claim) {
+            open.requested_at = None;
+        }
     }
 
     /// When the notification of this claim's grant arrived, if there was one.
@@ -132,10 +153,8 @@ impl Claims {
         };
 
         // After an extension, no reply follows that would report this grant.
-        if let Event::Granted(grant) = &event
-            && let Some(open) = self.open().get_mut(&grant.claim)
-        {
-            open.on_event(WaiterEvent::Pushed(self.runtime.now()));
+        if let Event::Granted(grant) = &event {
+            self.on_waiter_event(grant.claim, WaiterEvent::Pushed(self.runtime.now()));
         }
         self.events.send(event);
     }

@@ -57,7 +57,7 @@ impl OpenClaim {
         }
     }
 
-    pub(crate) fn on_event(&mut self, event: WaiterEvent) {
+    pub(super) fn on_event(&mut self, event: WaiterEvent) {
         self.state = self.state.after(event);
     }
 

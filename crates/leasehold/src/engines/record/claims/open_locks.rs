@@ -14,7 +14,7 @@ struct OpenLock {
     claims: FxHashSet<ClaimId>,
     /// The claims whose renewals are queued or under way.
     renewing: FxHashSet<ClaimId>,
-    /// The claims that found the queue full, by their arrival.
+    /// An index of the claims whose state is `Outside`, by their arrival.
     outside: BTreeSet<(Instant, ClaimId)>,
     cached: Option<CachedRecord>,
 }
@@ -59,7 +59,7 @@ impl OpenLocks {
             .is_some_and(|lock| !lock.renewing.is_empty())
     }
 
-    pub(crate) fn set_outside(&mut self, claim: ClaimId, open: &OpenClaim, is_outside: bool) {
+    pub(super) fn set_outside(&mut self, claim: ClaimId, open: &OpenClaim, is_outside: bool) {
         let Some(lock) = self.0.get_mut(&open.name) else {
             return;
         };
@@ -71,15 +71,11 @@ impl OpenLocks {
         }
     }
 
-    pub(crate) fn has_outside_waiters(&self, name: &ResourceName) -> bool {
-        self.0
-            .get(name)
-            .is_some_and(|lock| !lock.outside.is_empty())
-    }
-
-    pub(crate) fn pop_outside_waiter(&mut self, name: &ResourceName) -> Option<ClaimId> {
-        let (_, claim) = self.0.get_mut(name)?.outside.pop_first()?;
-        Some(claim)
+    /// Returns the waiters outside the queue, oldest first.
+    pub(crate) fn outside_waiters(&self, name: &ResourceName) -> impl Iterator<Item = ClaimId> {
+        let lock = self.0.get(name);
+        let waiters = lock.into_iter().flat_map(|lock| &lock.outside);
+        waiters.map(|(_, claim)| *claim)
     }
 
     /// Caches the record of a lock, if this client has a claim for it and it is in use.

@@ -26,6 +26,8 @@ mod poller;
 mod step;
 mod sweep;
 mod sweep_pace;
+#[cfg(test)]
+mod tests;
 mod update;
 mod write_path;
 
@@ -449,6 +451,11 @@ impl<S: RecordStore> Shared<S> {
     /// Updates the claim's state from its reply, starts or stops polling for it, and sends the
     /// reply.
     fn reply(self: &Arc<Self>, request: Request, reply: Reply) {
+        if is_grant(&reply) {
+            let claims = &self.locks.claims;
+            claims.on_waiter_event(request.claim, WaiterEvent::Granted);
+        }
+
         let mut is_notified = self.locks.store.notifies();
         if let Some(open) = self.locks.claims.open().get_mut(&request.claim) {
             if matches!(&reply, Reply::Claim(Err(error)) if error.outcome_unknown()) {
@@ -459,13 +466,6 @@ impl<S: RecordStore> Shared<S> {
                 open.lost_reply = true;
                 open.requested_at = None;
             }
-            if is_grant(&reply) {
-                open.on_event(WaiterEvent::Granted);
-            }
-            self.locks
-                .claims
-                .locks()
-                .set_outside(request.claim, open, open.is_outside_queue());
 
             // A claim in the foreign queue is notified only if the holder is a Leasehold mutex,
             // which the reply shows by naming its claim. The release of another library's lock

@@ -112,8 +112,7 @@ impl Pacer {
         }
 
         let limit = self.queue_limit(record, stored, request);
-        let mut claims = self.claims.open();
-        let Some(open) = claims.get_mut(&request.claim) else {
+        let Some(is_outside) = self.claims.is_outside_queue(request.claim) else {
             return record.waiters_before(stored.now, request.claim) < limit;
         };
 
@@ -127,7 +126,7 @@ impl Pacer {
             }),
             joins_blindly: self.edits_waiters(record)
                 && !(is_long && self.has_slow_commits(request)),
-            is_outside: open.is_outside_queue(),
+            is_outside,
         };
         let is_admitted = match decide(record, stored, request, facts) {
             Admission::Admitted => true,
@@ -136,11 +135,12 @@ impl Pacer {
         };
 
         if entry_of(record, stored.now, request).is_some() {
-            open.on_event(if is_admitted {
+            let event = if is_admitted {
                 WaiterEvent::Admitted
             } else {
                 WaiterEvent::TurnedAway
-            });
+            };
+            self.claims.on_waiter_event(request.claim, event);
 
             // A client whose waiters are all outside the queue cannot report them. But some of
             // those join as latecomers, which takes the queue beyond its limit.
@@ -149,12 +149,13 @@ impl Pacer {
                 marks.mark(&request.resource, now);
             }
         } else if !is_admitted {
-            open.on_event(if restriction.is_some() {
+            let event = if restriction.is_some() {
                 WaiterEvent::Restricted
             } else {
                 WaiterEvent::TurnedAway
-            });
-            open.requested_at = None;
+            };
+            self.claims.on_waiter_event(request.claim, event);
+            self.claims.require_read(request.claim);
         }
         is_admitted
     }
@@ -172,8 +173,11 @@ impl Pacer {
     /// Lets this client's oldest waiters outside join a queue that is running empty. They all poll
     /// at the same time, so the lock would otherwise be idle until then.
     pub(crate) fn refill_queue(&self, release: &Request) {
-        let mut locks = self.claims.locks();
-        if !locks.has_outside_waiters(&release.resource) {
+        let locks = self.claims.locks();
+
+        // One replaces the claim that has left, and the second lets the queue grow.
+        let oldest: Vec<_> = locks.outside_waiters(&release.resource).take(2).collect();
+        if oldest.is_empty() {
             return;
         }
 
@@ -189,16 +193,11 @@ impl Pacer {
             return;
         }
 
-        // One replaces the claim that has left, and the second lets the queue grow.
-        let woken = [(); 2].map(|()| locks.pop_outside_waiter(&release.resource));
         drop(locks);
 
-        for claim in woken.into_iter().flatten() {
-            if let Some(open) = self.claims.open().get_mut(&claim) {
-                open.on_event(WaiterEvent::Invited);
-                // Its request must read the record, and not append to it.
-                open.requested_at = None;
-            }
+        for claim in oldest {
+            self.claims.on_waiter_event(claim, WaiterEvent::Invited);
+            self.claims.require_read(claim);
             self.claims.events.send(Event::AskAgain(claim));
         }
     }

@@ -1,0 +1,153 @@
+//! Follows waiters through the engine, on a store whose queue admits only one.
+
+use super::RecordEngine;
+use crate::engine::{ClientInfo, Context, Engine, Event, EventSender, Operation, Reply, Request};
+use crate::engines::record::claims::Claims;
+use crate::engines::record::store::{Change, Page, PageRequest, RecordStore, Stored, Write};
+use crate::error::Error;
+use crate::runtime::{Runtime, Unpoisoned};
+use leasehold_core::{
+    ClaimId, ClaimOptions, ClaimReply, LeaseTerms, ReleaseMode, ReqNo, ResourceName,
+};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+
+/// With so long a heartbeat interval, no store counts as slow.
+const TERMS: LeaseTerms = LeaseTerms {
+    ttl: Duration::from_secs(36_000),
+    lock_delay: Duration::ZERO,
+    place_life: Duration::from_secs(10_800),
+    place_margin: Duration::from_secs(3600),
+};
+
+/// One record, with a clock that stands still. Its notifications are lost.
+#[derive(Clone)]
+struct OneRecord(Arc<Mutex<Stored>>);
+
+impl OneRecord {
+    fn write_if(&self, text: &str, condition: impl Fn(&Stored) -> bool) -> Write {
+        let mut stored = self.0.locked();
+        if !condition(&stored) {
+            return Write::Conflict(stored.clone());
+        }
+
+        stored.version += 16;
+        stored.token_base = stored.version;
+        text.clone_into(&mut stored.text);
+        Write::Done(stored.version)
+    }
+}
+
+impl RecordStore for OneRecord {
+    const NAME: &'static str = "test";
+
+    fn limits_writes(&self) -> bool {
+        true
+    }
+
+    fn notifies(&self) -> bool {
+        true
+    }
+
+    async fn create(&self, _: &ResourceName, text: &str, _: &str) -> Result<Write, Error> {
+        Ok(self.write_if(text, |stored| stored.text.is_empty()))
+    }
+
+    async fn swap(&self, _: &ResourceName, change: Change<'_>) -> Result<Write, Error> {
+        Ok(self.write_if(change.text, |stored| stored.version == change.version))
+    }
+
+    async fn load(&self, _: &ResourceName) -> Result<Stored, Error> {
+        Ok(self.0.locked().clone())
+    }
+
+    async fn list(&self, _: PageRequest<'_>) -> Result<Page, Error> {
+        Ok(Page::default())
+    }
+
+    fn on_timeout(&self, _: &ResourceName) {}
+
+    fn close(&self) {}
+}
+
+struct TestClient {
+    id: u64,
+    engine: Arc<dyn Engine>,
+    events: UnboundedReceiver<Event>,
+    /// The claims that were told to repeat their request.
+    woken: Vec<ClaimId>,
+}
+
+impl TestClient {
+    fn start(id: u64, store: &OneRecord) -> TestClient {
+        let (sender, events) = unbounded_channel();
+        let context = Context {
+            world: Runtime::with_thread("waiters").unwrap(),
+            client: id,
+            about: ClientInfo::this_process(None),
+            events: EventSender::new(move |event| drop(sender.send(event))),
+        };
+        let claims = Claims::new(context.events.clone(), context.runtime());
+
+        TestClient {
+            id,
+            engine: RecordEngine::start(store.clone(), &context, claims),
+            events,
+            woken: Vec::new(),
+        }
+    }
+
+    async fn claim(&mut self, serial: u64, number: u32) -> ClaimReply {
+        let options = ClaimOptions {
+            no: ReqNo(number),
+            first: number == 1,
+            wait: true,
+            spare: 0,
+        };
+        match self.send(serial, Operation::Claim(options)).await {
+            Reply::Claim(reply) => reply.unwrap(),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    async fn release(&mut self, serial: u64) {
+        let keep = Duration::ZERO;
+        self.send(serial, Operation::Release(ReleaseMode::Own { keep }))
+            .await;
+    }
+
+    async fn send(&mut self, serial: u64, operation: Operation) -> Reply {
+        let name = ResourceName::new("a").unwrap();
+        let claim = ClaimId::new(self.id, serial);
+        self.engine
+            .send(Request::new(name, claim, TERMS, operation));
+
+        loop {
+            match self.events.recv().await.unwrap() {
+                Event::Reply { reply, .. } => return reply,
+                Event::AskAgain(claim) => self.woken.push(claim),
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn refill_wakes_the_oldest_waiters_that_are_still_outside() {
+    let store = OneRecord(Arc::new(Mutex::new(Stored::absent())));
+    let mut client = TestClient::start(1, &store);
+    let mut other = TestClient::start(2, &store);
+    client.claim(0, 1).await;
+    other.claim(0, 1).await;
+    for serial in 1..=4 {
+        assert!(matches!(client.claim(serial, 1).await, ClaimReply::Busy(_)));
+    }
+
+    // The first of them joins by a swap once there is room.
+    other.release(0).await;
+    assert!(matches!(client.claim(1, 2).await, ClaimReply::Queued(_)));
+    client.release(0).await;
+
+    assert_eq!(client.woken, [2, 3].map(|serial| ClaimId::new(1, serial)));
+}
