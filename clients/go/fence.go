@@ -30,23 +30,19 @@ const (
 // A test compares these statements with those of the Rust library.
 const (
 	// A holder may write if its token is larger than the stored one, or if the row has its own token
-	// and claim. For any other holder, both statements store a token below 1, which violates the
-	// table's CHECK constraint, so they fail.
+	// and claim. For any other holder, this statement stores the token 0, which violates the table's
+	// CHECK constraint, so it fails.
 	postgresWrite = `INSERT INTO leasehold_fence AS newest (resource, token, claim) VALUES ($1, $2, $3)
 ON CONFLICT (resource) DO UPDATE SET claim = excluded.claim, token = CASE
   WHEN newest.token < excluded.token OR (newest.token = excluded.token AND newest.claim = excluded.claim) THEN excluded.token
   ELSE 0 END`
 
-	// If the database ignores the constraint, a second write of a stale holder's row overflows, with
-	// the constraint's name in the error.
+	// MySQL may ignore the constraint. So for a stale holder, the product overflows, and the error
+	// quotes the constraint's name.
 	mysqlWrite = `INSERT INTO leasehold_fence (resource, token, claim) VALUES (?, ?, ?)
 ON DUPLICATE KEY UPDATE
-  token = CASE
-    WHEN token = -VALUES(token) AND claim = VALUES(claim)
-      THEN LENGTH(CONCAT('a_newer_holder' '_has_written', token)) * 9223372036854775807
-    WHEN token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim))
-      THEN VALUES(token)
-    ELSE -VALUES(token) END,
+  token = IF(token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim)), VALUES(token),
+    LENGTH(CONCAT('a_newer_holder' '_has_written', token)) * 9223372036854775807),
   claim = VALUES(claim)`
 )
 
@@ -141,9 +137,8 @@ func (h *Hold) fence(database Database, exec ExecFunc) error {
 // writeStatement spells the texts in hex, so that nothing in them can pass for a quote or a placeholder.
 func writeStatement(database Database, name string, token uint64, claim string) string {
 	if database == MySQL {
-		// The second row rejects a stale holder if the database ignores CHECK.
-		row := fmt.Sprintf("(X'%x', %d, _ascii X'%x')", name, token, claim)
-		return strings.Replace(mysqlWrite, "(?, ?, ?)", row+", "+row, 1)
+		values := fmt.Sprintf("X'%x', %d, _ascii X'%x'", name, token, claim)
+		return strings.Replace(mysqlWrite, "?, ?, ?", values, 1)
 	}
 
 	// Earlier releases passed the name as a parameter, which the server decodes with the client's

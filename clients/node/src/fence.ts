@@ -21,23 +21,19 @@ export const FENCE_TABLE: Readonly<{ postgres: string; mysql: string }> = {
 };
 
 // A holder may write if its token is larger than the stored one, or if the row has its own token
-// and claim. For any other holder, both statements store a token below 1, which violates the
-// table's CHECK constraint, so they fail.
+// and claim. For any other holder, this statement stores the token 0, which violates the table's
+// CHECK constraint, so it fails.
 const POSTGRES_WRITE = `INSERT INTO leasehold_fence AS newest (resource, token, claim) VALUES ($1, $2, $3)
 ON CONFLICT (resource) DO UPDATE SET claim = excluded.claim, token = CASE
   WHEN newest.token < excluded.token OR (newest.token = excluded.token AND newest.claim = excluded.claim) THEN excluded.token
   ELSE 0 END`;
 
-// If the database ignores the constraint, a second write of a stale holder's row overflows, with
-// the constraint's name in the error.
+// MySQL may ignore the constraint. So for a stale holder, the product overflows, and the error
+// quotes the constraint's name.
 const MYSQL_WRITE = `INSERT INTO leasehold_fence (resource, token, claim) VALUES (?, ?, ?)
 ON DUPLICATE KEY UPDATE
-  token = CASE
-    WHEN token = -VALUES(token) AND claim = VALUES(claim)
-      THEN LENGTH(CONCAT('a_newer_holder' '_has_written', token)) * 9223372036854775807
-    WHEN token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim))
-      THEN VALUES(token)
-    ELSE -VALUES(token) END,
+  token = IF(token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim)), VALUES(token),
+    LENGTH(CONCAT('a_newer_holder' '_has_written', token)) * 9223372036854775807),
   claim = VALUES(claim)`;
 
 // KEYS[1] is the value, and KEYS[2] has "TOKEN CLAIM" of its newest holder. ARGV has the caller's
@@ -105,9 +101,8 @@ function writeStatement(database: Database, { name, token, claim }: Fence): stri
   const hex = (value: string): string => Buffer.from(value).toString("hex");
 
   if (database === "mysql") {
-    // The second row rejects a stale holder if the database ignores CHECK.
-    const row = `(X'${hex(name)}', ${String(token)}, _ascii X'${hex(claim)}')`;
-    return MYSQL_WRITE.replace("(?, ?, ?)", `${row}, ${row}`);
+    const values = `X'${hex(name)}', ${String(token)}, _ascii X'${hex(claim)}'`;
+    return MYSQL_WRITE.replace("?, ?, ?", values);
   }
 
   const literal = (value: string): string => `convert_from(decode('${hex(value)}', 'hex'), 'UTF8')`;

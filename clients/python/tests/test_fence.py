@@ -128,6 +128,7 @@ def test_drivers_get_the_parameters_in_their_style() -> None:
         ("write.sql", _fence.WRITE),
         ("mysql_table.sql", _fence.MYSQL_TABLE),
         ("mysql_write.sql", Fence(7, "").mysql("a", "qmark").sql),
+        ("mysql_guarded_write.sql", re.sub(r"\$\d", "?", _fence.MYSQL_GUARDED_WRITE)),
         ("write.lua", _fence.REDIS_WRITE),
         ("read.lua", _fence.REDIS_READ),
     ],
@@ -156,7 +157,7 @@ def read_all(*patterns: str) -> str:
 )
 def test_the_other_languages_use_the_same_statements(sources: str) -> None:
     code = read_all(sources)
-    statements = [_fence.TABLE, _fence.WRITE, _fence.MYSQL_TABLE, _fence.MYSQL_WRITE]
+    statements = [_fence.TABLE, _fence.WRITE, _fence.MYSQL_TABLE, _fence.MYSQL_GUARDED_WRITE]
 
     # The scripts share all but their last line.
     for script in (_fence.REDIS_READ, _fence.REDIS_WRITE):

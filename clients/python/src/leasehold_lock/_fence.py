@@ -37,17 +37,22 @@ MYSQL_TABLE = """CREATE TABLE IF NOT EXISTS leasehold_fence (
   CONSTRAINT a_newer_holder_has_written CHECK (token > 0)
 ) ENGINE=InnoDB"""
 
-# The same rule, but a stale holder stores its token negated. If the database ignores the CHECK
-# constraint, a second write of that row overflows, with the constraint's name in the error. MySQL
-# assigns from left to right, so `claim` comes last: the conditions must see the stored one.
+# The same rule. MySQL assigns from left to right, so `claim` comes last: the condition must see the
+# stored one.
 MYSQL_WRITE = """INSERT INTO leasehold_fence (resource, token, claim) VALUES ($1, $2, $3)
 ON DUPLICATE KEY UPDATE
-  token = CASE
-    WHEN token = -VALUES(token) AND claim = VALUES(claim)
-      THEN LENGTH(CONCAT('a_newer_holder' '_has_written', token)) * 9223372036854775807
-    WHEN token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim))
-      THEN VALUES(token)
-    ELSE -VALUES(token) END,
+  token = IF(token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim)), \
+VALUES(token), 0),
+  claim = VALUES(claim)"""
+
+# This also fails if the database ignores the CHECK constraint: for a stale holder, the product
+# overflows, and the error quotes the constraint's name. `Fence.mysql` cannot use it, because its
+# callers catch the driver's error for a violated constraint.
+MYSQL_GUARDED_WRITE = """INSERT INTO leasehold_fence (resource, token, claim) VALUES ($1, $2, $3)
+ON DUPLICATE KEY UPDATE
+  token = IF(token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim)), \
+VALUES(token),
+    LENGTH(CONCAT('a_newer_holder' '_has_written', token)) * 9223372036854775807),
   claim = VALUES(claim)"""
 
 # KEYS[1] is the value, and KEYS[2] has "TOKEN CLAIM" of its newest holder. ARGV has the caller's
@@ -105,10 +110,10 @@ class Fence:
         return self._statement(resource, TABLE, _with_placeholders(WRITE, paramstyle))
 
     def mysql(self, resource: str, paramstyle: str = "format") -> SqlFence:
-        """Return the statement for MySQL and MariaDB.
+        """Return the statement for MySQL 8.0.16 or newer, and MariaDB.
 
-        If the database ignores `CHECK` constraints, as MySQL 5.7 does, run it twice: only the
-        second run fails for a stale holder. `held.fence(connection)` needs no such step.
+        It relies on the table's `CHECK` constraint, which a database may ignore.
+        `held.fence(connection)` rejects a stale holder there too.
         """
         return self._statement(resource, MYSQL_TABLE, _with_placeholders(MYSQL_WRITE, paramstyle))
 

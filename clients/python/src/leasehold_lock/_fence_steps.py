@@ -16,7 +16,7 @@ from typing import TypeVar
 
 from ._drivers import Database, Execute, Transaction
 from ._errors import InvalidRequest, LockError, Lost
-from ._fence import MYSQL_WRITE, WRITE, Fence
+from ._fence import MYSQL_GUARDED_WRITE, WRITE, Fence
 from ._fence_warnings import warn_of_function
 
 T = TypeVar("T")
@@ -238,17 +238,14 @@ def rewrite_on_mysql(name: str, fence: Fence) -> Steps[object]:
 
 
 def _write(database: Database, name: str, fence: Fence, handled: Handled) -> Steps[object]:
-    template = MYSQL_WRITE if database == "mysql" else WRITE
+    template = MYSQL_GUARDED_WRITE if database == "mysql" else WRITE
     claim = _literal(database, fence.claim)
     if database == "mysql":
         claim = f"_ascii {claim}"  # the column may have a wide character set
-    row = f"({_literal(database, name)}, {fence.token:d}, {claim})"
-
-    # The second row rejects a stale holder if the database ignores CHECK.
-    rows = f"{row}, {row}" if database == "mysql" else row
+    values = f"{_literal(database, name)}, {fence.token:d}, {claim}"
 
     try:
-        return (yield template.replace("($1, $2, $3)", rows))
+        return (yield template.replace("$1, $2, $3", values))
     except Exception as error:
         if _mentions(error, "a_newer_holder_has_written", handled):
             raise _stale(name) from error

@@ -113,11 +113,10 @@ impl Fence {
         self.statement(resource.into(), create_table, sql)
     }
 
-    /// Like [`Fence::sql`], for MySQL and MariaDB.
+    /// Like [`Fence::sql`], for MySQL 8.0.16 or newer and MariaDB.
     ///
-    /// If the database ignores `CHECK` constraints, as MySQL 5.7 does, run the statement twice: only
-    /// the second run fails for a stale holder. [`Guard::fence_with`](crate::Guard::fence_with)
-    /// needs no such step.
+    /// It relies on the table's `CHECK` constraint, which a database may ignore.
+    /// [`Guard::fence_with`](crate::Guard::fence_with) rejects a stale holder there too.
     pub fn mysql(self, resource: impl Into<String>) -> SqlFence {
         let create_table = Dialect::MySql.create_table();
         let sql = include_str!("mysql_write.sql");

@@ -1,4 +1,4 @@
--- Creates the table of the newest writers. A token below 1 stands for a writer that came too late.
+-- Creates the table of the newest writers. A token of 0 stands for a writer that came too late.
 CREATE TABLE IF NOT EXISTS leasehold_fence (
   resource varbinary(512) PRIMARY KEY,
   token bigint NOT NULL,

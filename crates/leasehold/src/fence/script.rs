@@ -75,22 +75,16 @@ impl Dialect {
 
     fn write_statement(self, name: &str, fence: Fence) -> String {
         let (template, placeholders) = match self {
-            Dialect::Postgres | Dialect::Sqlite => (include_str!("write.sql"), "($1, $2, $3)"),
-            Dialect::MySql => (include_str!("mysql_write.sql"), "(?, ?, ?)"),
+            Dialect::Postgres | Dialect::Sqlite => (include_str!("write.sql"), "$1, $2, $3"),
+            Dialect::MySql => (include_str!("mysql_guarded_write.sql"), "?, ?, ?"),
         };
         let lines: Vec<&str> = template
             .lines()
             .filter(|line| !line.starts_with("--"))
             .collect();
 
-        let resource = self.literal(name);
-        let row = format!("({resource}, {}, '{}')", fence.token, fence.claim);
-        let rows = match self {
-            Dialect::Postgres | Dialect::Sqlite => row,
-            // The second row rejects a stale holder if the database ignores `CHECK`.
-            Dialect::MySql => format!("{row}, {row}"),
-        };
-        lines.join("\n").replace(placeholders, &rows)
+        let values = format!("{}, {}, '{}'", self.literal(name), fence.token, fence.claim);
+        lines.join("\n").replace(placeholders, &values)
     }
 
     /// Spells a name in digits, so that nothing in it can pass for a quote or a placeholder.

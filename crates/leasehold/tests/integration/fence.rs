@@ -99,30 +99,28 @@ fn mysql_without_check() -> MysqlServer {
 
 #[tokio::test]
 #[cfg(feature = "_servers")]
-async fn statement_run_twice_needs_no_check_on_mysql() {
+async fn statement_with_a_read_back_needs_no_check_on_mysql() {
     let server = mysql_without_check();
     let pool = MySqlPool::connect(&server.url("app")).await.unwrap();
 
     for (fence, may_write) in writers() {
         let write = fence.mysql("stock");
-        let query = || {
-            sqlx::query(write.sql)
-                .bind(&write.resource)
-                .bind(write.token)
-                .bind(&write.claim)
-        };
-
         let mut transaction = pool.begin().await.unwrap();
-        query().execute(&mut *transaction).await.unwrap();
-        let second = query().execute(&mut *transaction).await;
+        let query = sqlx::query(write.sql)
+            .bind(&write.resource)
+            .bind(write.token)
+            .bind(&write.claim);
+        query.execute(&mut *transaction).await.unwrap();
 
-        assert_eq!(second.is_ok(), may_write, "{fence}: {second:?}");
-        match second {
-            Ok(_) => transaction.commit().await.unwrap(),
-            Err(error) => assert!(
-                error.to_string().contains("a_newer_holder_has_written"),
-                "{error}"
-            ),
+        let read_back = "SELECT token FROM leasehold_fence WHERE resource = ? FOR UPDATE";
+        let query = sqlx::query_scalar(read_back).bind(&write.resource);
+        let stored: i64 = query.fetch_one(&mut *transaction).await.unwrap();
+
+        if may_write {
+            assert_eq!(stored, write.token, "{fence}");
+            transaction.commit().await.unwrap();
+        } else {
+            assert_eq!(stored, 0, "{fence}");
         }
     }
 }
@@ -138,7 +136,7 @@ async fn script_needs_no_check_on_mysql() {
         .unwrap();
     let [stale, newest] = stale_and_newest("a").await;
 
-    // Earlier releases stored 0 for a stale holder, whose claim a later hold can share.
+    // The plain statement stores 0 for a stale holder, whose claim a later hold can share.
     let claim = newest.claim();
     server.query(&format!(
         "INSERT INTO app.leasehold_fence VALUES ('a', 0, '{claim}')"

@@ -19,9 +19,8 @@ import org.jspecify.annotations.Nullable;
  * The table {@code leasehold_fence}, in PostgreSQL, MySQL, MariaDB or H2.
  *
  * <p>It has one row per lock, with the token and the claim of the newest holder that has written.
- * The statement of an older holder stores a token below 1, which violates the table's {@code CHECK}
- * constraint, so the database rejects it. On MySQL and MariaDB, it also fails if the database
- * ignores that constraint.
+ * The database rejects the statement of an older holder, with the name of the table's {@code CHECK}
+ * constraint in its error. MySQL and MariaDB do so even if they ignore that constraint.
  */
 public final class FenceTable {
   private static final String CONSTRAINT = "a_newer_holder_has_written";
@@ -111,19 +110,15 @@ public final class FenceTable {
       throws SQLException {
     try (PreparedStatement statement = connection.prepareStatement(dialect.write)) {
       for (Fence fence : fences.stream().sorted(ORDER).toList()) {
-        execute(statement, dialect, fence);
+        execute(statement, fence);
       }
     }
   }
 
-  private static void execute(PreparedStatement statement, SqlDialect dialect, Fence fence)
-      throws SQLException {
-    int parameter = 1;
-    for (int row = 0; row < dialect.rows; row++) {
-      statement.setString(parameter++, fence.name());
-      statement.setLong(parameter++, fence.token());
-      statement.setString(parameter++, fence.claim());
-    }
+  private static void execute(PreparedStatement statement, Fence fence) throws SQLException {
+    statement.setString(1, fence.name());
+    statement.setLong(2, fence.token());
+    statement.setString(3, fence.claim());
 
     try {
       statement.executeUpdate();

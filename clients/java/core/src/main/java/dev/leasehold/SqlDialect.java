@@ -7,7 +7,6 @@ import java.io.InputStream;
 import java.io.UncheckedIOException;
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.util.Collections;
 import java.util.Locale;
 import java.util.Objects;
 
@@ -15,8 +14,8 @@ import java.util.Objects;
  * The databases that can fence. A test compares their statements with the Rust library's.
  *
  * <p>A holder may write if its token is larger than the stored one, or if the row has its own token
- * and claim. For any other holder, each statement stores a token below 1, which violates the
- * table's {@code CHECK} constraint.
+ * and claim. For any other holder, each statement fails with the name of the table's {@code CHECK}
+ * constraint, which the token 0 violates.
  */
 enum SqlDialect {
   POSTGRESQL(
@@ -27,22 +26,17 @@ enum SqlDialect {
         ELSE 0 END
       """),
   /**
-   * It writes its row twice. If the database ignores the constraint, the second write of a stale
-   * holder overflows, with the constraint's name in the error.
+   * MySQL may ignore the constraint. So for a stale holder, the product overflows, and the error
+   * quotes the constraint's name.
    */
   MYSQL(
       """
       INSERT INTO leasehold_fence (resource, token, claim) VALUES (?, ?, ?)
       ON DUPLICATE KEY UPDATE
-        token = CASE
-          WHEN token = -VALUES(token) AND claim = VALUES(claim)
-            THEN LENGTH(CONCAT('a_newer_holder' '_has_written', token)) * 9223372036854775807
-          WHEN token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim))
-            THEN VALUES(token)
-          ELSE -VALUES(token) END,
+        token = IF(token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim)), VALUES(token),
+          LENGTH(CONCAT('a_newer_holder' '_has_written', token)) * 9223372036854775807),
         claim = VALUES(claim)
-      """,
-      2),
+      """),
   /** With the cast, it also works on the table of MySQL's migration. */
   H2(
       """
@@ -55,21 +49,11 @@ enum SqlDialect {
         ELSE 0 END
       """);
 
-  private static final String ROW = "(?, ?, ?)";
-
-  /** Fails if a newer holder has written. Each row's parameters are resource, token and claim. */
+  /** Fails if a newer holder has written. Its parameters are the resource, token and claim. */
   final String write;
 
-  /** How many times {@link #write} lists the row. */
-  final int rows;
-
   SqlDialect(String write) {
-    this(write, 1);
-  }
-
-  SqlDialect(String template, int rows) {
-    this.write = template.replace(ROW, String.join(", ", Collections.nCopies(rows, ROW)));
-    this.rows = rows;
+    this.write = write;
   }
 
   static SqlDialect of(Connection connection) throws SQLException {
