@@ -154,6 +154,33 @@ async fn client_of_yugabyte_is_warned_of_falling_tokens() {
     assert!(client.warnings().concat().contains("tokens can fall"));
 }
 
+#[tokio::test]
+async fn user_who_may_not_call_version_takes_locks() {
+    let database = Database::postgres();
+    database.query(
+        "REVOKE EXECUTE ON FUNCTION version FROM PUBLIC;
+         CREATE ROLE app LOGIN;
+         GRANT CREATE ON DATABASE postgres TO app",
+    );
+    let url = database.url().replace("//postgres@", "//app@");
+    assert_ne!(url, database.url());
+
+    let client = Client::connect(&url).await.unwrap();
+
+    let guard = client.mutex("a").unwrap().acquire().await.unwrap();
+    guard.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn client_of_vitess_is_warned() {
+    let database = Database::mysql_with(&["--version=8.0.30-Vitess"]);
+
+    let client = Client::connect(&database.url()).await.unwrap();
+
+    let warnings = client.warnings().concat();
+    assert!(warnings.contains("Vitess is not supported"), "{warnings}");
+}
+
 /// MariaDB drops the table's option, as a table of an earlier release lacks it.
 #[tokio::test]
 async fn tidb_table_without_a_shared_counter_is_reported() {

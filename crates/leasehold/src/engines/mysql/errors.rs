@@ -61,11 +61,11 @@ pub(super) fn setup_error(error: MyError, setup_sql: &str, version: &str) -> Err
     let error = statement_error(error, setup_sql);
 
     if error.kind() == ErrorKind::Unsupported && products::is_vitess(version) {
-        return error.with_hint("Vitess is not supported: keep locks in another store");
+        return error.with_hint(products::VITESS_WARNING);
     }
     if lacks_syntax {
         return error.with_hint(&format!(
-            "its version {version} lacks SQL that locks need: use MySQL 5.7 or MariaDB 10.6, or newer"
+            "its version {version} lacks SQL that locks need, which a standard MySQL has since 5.7, and MariaDB since 10.6"
         ));
     }
     error

@@ -242,7 +242,7 @@ fn select_sql(condition: &str) -> String {
 
 impl RecordStore for Mysql {
     const NAME: &'static str = "mysql";
-    const REJECTION_CAUSE: &'static str = "this server's auto-increment counter is probably behind that of another server, as on TiDB if the table lacks AUTO_ID_CACHE=1; send all clients to one server";
+    const REJECTION_CAUSE: &'static str = "this server's auto-increment counter is probably behind that of another server, as on TiDB if the table lacks AUTO_ID_CACHE=1; send all clients to one server, and run `leasehold doctor`";
     const HAS_CHEAP_CONFLICTS: bool = true;
     /// A *fallback* uses this database while Redis is down, and keeps a record here that decides
     /// which of the two is in use. That needs the server's time with each read, and rows that do

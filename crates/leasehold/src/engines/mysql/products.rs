@@ -9,6 +9,8 @@ pub(super) const COUNTER_RISK: &str = "each TiDB server draws its own range of v
 pub(super) const COUNTER_REMEDY: &str =
     "stop all clients and drop the table leasehold_lock, which the next client creates again";
 
+pub(super) const VITESS_WARNING: &str = "Vitess is not supported: keep locks in another store";
+
 /// True if `version`, the server's `VERSION()`, is that of Vitess or of PlanetScale, which runs it.
 pub(super) fn is_vitess(version: &str) -> bool {
     version.contains("-Vitess") || version.contains("-PlanetScale")

@@ -72,6 +72,9 @@ impl ServerSettings {
     /// The warnings for a client that takes locks on this server.
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
+        if products::is_vitess(&self.version) {
+            warnings.push(products::VITESS_WARNING.to_owned());
+        }
         if self.writes_lock_table {
             warnings.push(format!(
                 "with innodb_autoinc_lock_mode = 0, {AUTOINC_RISK}: {AUTOINC_REMEDY}"

@@ -29,7 +29,7 @@ pub(super) fn setup_error(error: PgError, session: &Session) -> Error {
     let message = match unsupported_product(&session.version) {
         Some(product) => product.to_string(),
         None => format!(
-            "{} lacks SQL that locks need: use PostgreSQL 12 or newer",
+            "the server ({}) lacks SQL that locks need, which a standard PostgreSQL has since version 12",
             short_version(&session.version)
         ),
     };

@@ -422,7 +422,7 @@ impl PgOpener {
         let login = host.config.get_user().unwrap_or_default();
         let to_error = |error| errors::connect_error(error, &sql_for(login), host);
         let (client, mut io) = connected.map_err(to_error)?;
-        let row = drive(client.query_typed_one(sql::READ_ONLY, &[]), &mut io).await;
+        let row = drive(session::read_identity(&client, &self.runtime), &mut io).await;
         let row = row.ok_or_else(closed_error)?.map_err(to_error)?;
         let sql = sql_for(row.try_get(1).map_err(to_error)?);
         let version = row.try_get(2).map_err(to_error)?;

@@ -18,7 +18,7 @@ pub(super) fn unsupported_product(version: &str) -> Option<UnsupportedProduct> {
     if version.starts_with("CockroachDB") {
         return Some(UnsupportedProduct {
             name: "CockroachDB",
-            reason: "it lacks the notifications that every release sends",
+            reason: "it lacks the notifications that locks use to wake their waiters",
         });
     }
     if short_version(version).contains("-YB-") {

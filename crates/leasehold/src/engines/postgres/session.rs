@@ -3,7 +3,7 @@
 //! Supavisor up to 2.9.10 returns a backend to its pool at the first complete reply. It drops a
 //! later one, or passes it to another client (supabase/supavisor#1061).
 
-use super::sql::Sql;
+use super::sql::{self, Sql};
 use crate::runtime::Runtime;
 use futures_util::StreamExt;
 use std::error::Error as StdError;
@@ -11,6 +11,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 use tokio_postgres::{Client, Error as PgError, Row, Statement};
 use tokio_util::bytes::BytesMut;
@@ -107,6 +108,20 @@ impl Session {
     pub(super) async fn disclosed_text(&self, sql: &str) -> Option<String> {
         let rows = self.query(sql, &[]).await.ok()?;
         rows.first()?.try_get(0).ok()
+    }
+}
+
+/// Returns the columns of [`sql::READ_ONLY`], and the server's version. A user who may not call
+/// `version()` gets only the number.
+pub(super) async fn read_identity(client: &Client, runtime: &Runtime) -> Result<Row, PgError> {
+    let with_version = format!("{}, version()", sql::READ_ONLY);
+    match client.query_typed_one(&with_version, &[]).await {
+        Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
+            runtime.sleep(REPLY_END_DELAY).await;
+            let with_number = format!("{}, current_setting('server_version')", sql::READ_ONLY);
+            client.query_typed_one(&with_number, &[]).await
+        }
+        result => result,
     }
 }
 

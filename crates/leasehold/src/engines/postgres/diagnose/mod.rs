@@ -238,7 +238,7 @@ async fn connect_and_read(
         }
         Err(error) if errors::is_missing_feature(&error) => {
             let title = "the server rejects the statements of locks".to_owned();
-            Ok(unsupported(title, format!("{error:?}")))
+            Ok(unsupported(title, format!("{error:?}").replace('\n', " ")))
         }
         Err(error) => Err(error),
     }

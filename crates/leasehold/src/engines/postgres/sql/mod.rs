@@ -60,9 +60,8 @@ pub(super) const HAND_OFF: usize = 9;
 pub(super) const TIMELINE_MARKER: &str = "\u{1}";
 
 /// Returns `standby` on a standby, `on` if transactions are read-only, and otherwise `off`. Also
-/// returns the user whose privileges apply, which a pooler or `SET role` may have chosen, and the
-/// server's version.
-pub(super) const READ_ONLY: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN 'standby' ELSE current_setting('transaction_read_only') END, current_user::text, version()";
+/// returns the user whose privileges apply, which a pooler or `SET role` may have chosen.
+pub(super) const READ_ONLY: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN 'standby' ELSE current_setting('transaction_read_only') END, current_user::text";
 
 /// Returns the server's timeline. Each promotion of a standby starts a new one.
 pub(super) const READ_TIMELINE: &str = "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)";
