@@ -12,6 +12,7 @@ mod hot_lock;
 mod latency_changes;
 mod long_queues;
 mod overloaded_locks;
+mod pacing;
 mod planned_failover;
 mod redis;
 mod workloads;
