@@ -23,8 +23,6 @@ pub(super) struct Update {
     pub(super) to_retry: Vec<ClaimId>,
     /// Claims that expect a different number of permits, each with the number in use.
     pub(super) wrong_capacity: Vec<(ClaimId, u32)>,
-    /// The claims that had a hold when they were released.
-    pub(super) released_holds: Vec<ClaimId>,
     /// True if the tokens of another write would allow more grants.
     pub(super) has_more_grants: bool,
 }
@@ -60,12 +58,11 @@ impl Update {
                 continue;
             }
 
-            if matches!(request.operation, Operation::Release(_)) {
-                if record.holds.iter().any(|hold| hold.claim == request.claim) {
-                    update.released_holds.push(request.claim);
-                } else if record.permits_of(request.claim).is_none() && cached.slack.is_zero() {
-                    update.turned_away.push(update.replies.len());
-                }
+            if matches!(request.operation, Operation::Release(_))
+                && record.permits_of(request.claim).is_none()
+                && cached.slack.is_zero()
+            {
+                update.turned_away.push(update.replies.len());
             }
 
             let Outcome {
