@@ -4,6 +4,7 @@ mod activity;
 mod cached_record;
 mod open_claim;
 mod open_locks;
+mod recent_locks;
 mod requests;
 mod uncontended;
 mod waiter;
@@ -11,6 +12,7 @@ mod waiter;
 pub(crate) use activity::Sleeper;
 pub(crate) use cached_record::CachedRecord;
 pub(crate) use open_claim::{ForeignQueue, OpenClaim};
+pub(crate) use recent_locks::RecentLocks;
 pub(crate) use uncontended::UncontendedHold;
 pub(crate) use waiter::WaiterEvent;
 

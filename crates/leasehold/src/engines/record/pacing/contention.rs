@@ -1,8 +1,10 @@
-//! Remembers the semaphores and read-write locks on which this client has recently met other claims.
+//! Remembers the semaphores and read-write locks on which this client's swaps keep failing.
+//!
+//! Their edits wait for a connection. Otherwise a client with several busy locks would rarely find
+//! a free one, and keep sending swaps.
 
 use crate::runtime::Unpoisoned;
 use leasehold_core::{Instant, ResourceName};
-use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -39,34 +41,5 @@ impl Contention {
         conflicts
             .iter()
             .any(|(other, at)| other == name && now.since(*at) < CONFLICT_TTL)
-    }
-}
-
-/// A set that forgets each lock after a while.
-#[derive(Debug, Default)]
-pub(super) struct RecentLocks(Mutex<FxHashMap<ResourceName, Instant>>);
-
-impl RecentLocks {
-    const TTL: Duration = Duration::from_secs(60);
-    const MAX_LEN: usize = 4096;
-
-    pub(super) fn insert(&self, name: &ResourceName, now: Instant) {
-        let mut locks = self.0.locked();
-        // A forgotten lock only costs its next claim another request.
-        if locks.len() == Self::MAX_LEN {
-            locks.clear();
-        }
-        locks.insert(name.clone(), now);
-    }
-
-    pub(super) fn remove(&self, name: &ResourceName) {
-        self.0.locked().remove(name);
-    }
-
-    pub(super) fn contains(&self, name: &ResourceName, now: Instant) -> bool {
-        self.0
-            .locked()
-            .get(name)
-            .is_some_and(|at| now.since(*at) < Self::TTL)
     }
 }

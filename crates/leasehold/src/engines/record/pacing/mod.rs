@@ -21,13 +21,14 @@ pub(super) use old_clients::MAX_OLD_BACKOFF_DELAY;
 
 use crate::engine::overload::Symptom;
 use crate::engine::{Operation, Request};
-use crate::engines::record::claims::Claims;
+use crate::engines::record::claims::{Claims, RecentLocks};
 use crate::engines::record::store::{EditSupport, QueueLimit};
-use crate::runtime::Runtime;
-use contention::{Contention, MAX_DELAY_ROUND_TRIPS, RecentLocks};
+use crate::runtime::{Runtime, Unpoisoned};
+use contention::{Contention, MAX_DELAY_ROUND_TRIPS};
 use leasehold_core::ResourceName;
 use leasehold_core::table::Record;
 use rtt::RttEstimator;
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// The round trips that a request must have left to retry after a conflict.
@@ -38,6 +39,9 @@ const BACKOFF_REDUCTION: Duration = Duration::from_millis(10);
 const MIN_BACKOFF_LIMIT: Duration = Duration::from_micros(500);
 const MAX_BACKOFF_DOUBLINGS: usize = 5;
 
+/// How long a lock is remembered as shared, or as one with a long queue.
+const RECENT_LOCK_TTL: Duration = Duration::from_secs(60);
+
 /// One client's estimates of its store, and what it remembers of busy locks.
 pub(super) struct Pacer {
     pub(super) rtt: RttEstimator,
@@ -46,8 +50,8 @@ pub(super) struct Pacer {
     claims: Claims,
     contention: Contention,
     /// The locks that were found in use by another claim.
-    shared_locks: RecentLocks,
-    long_queues: RecentLocks,
+    shared_locks: Mutex<RecentLocks>,
+    long_queues: Mutex<RecentLocks>,
 }
 
 /// The properties of a [`RecordStore`](super::store::RecordStore) that pacing depends on.
@@ -67,8 +71,8 @@ impl Pacer {
             runtime: runtime.clone(),
             claims: claims.clone(),
             contention: Contention::default(),
-            shared_locks: RecentLocks::default(),
-            long_queues: RecentLocks::default(),
+            shared_locks: Mutex::default(),
+            long_queues: Mutex::default(),
         }
     }
 
@@ -138,12 +142,16 @@ impl Pacer {
 
     pub(super) fn mark_shared(&self, name: &ResourceName) {
         if self.store.has_costly_edits {
-            self.shared_locks.insert(name, self.runtime.now());
+            let now = self.runtime.now();
+            self.shared_locks
+                .locked()
+                .insert(name, now, RECENT_LOCK_TTL);
         }
     }
 
     /// True if the lock is probably free, so that a cheaper write than an edit can take it.
     pub(super) fn expects_no_other_claim(&self, name: &ResourceName) -> bool {
-        self.store.has_costly_edits && !self.shared_locks.contains(name, self.runtime.now())
+        let now = self.runtime.now();
+        self.store.has_costly_edits && !self.shared_locks.locked().contains(name, now)
     }
 }

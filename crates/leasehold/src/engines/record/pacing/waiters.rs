@@ -1,13 +1,14 @@
 //! Gathers the facts for [admission](super::admission), and moves each waiter to its next state.
 
-use super::Pacer;
 use super::admission::{
     Admission, AdmissionFacts, decide, entry_of, is_long, is_waiting_claim, waiting_clients,
 };
 use super::rtt::MIN_SAMPLES;
+use super::{Pacer, RECENT_LOCK_TTL};
 use crate::engine::{Event, Request};
 use crate::engines::record::claims::WaiterEvent;
 use crate::engines::record::store::{EditSupport, QueueLimit, Stored, text};
+use crate::runtime::Unpoisoned;
 use leasehold_core::overload::Restriction;
 use leasehold_core::table::Record;
 
@@ -80,8 +81,8 @@ impl Pacer {
     /// True if this request must not join the queue without knowing its length.
     pub(crate) fn must_read_first(&self, request: &Request) -> bool {
         let now = self.runtime.now();
-        let may_flood =
-            self.long_queues.contains(&request.resource, now) && self.has_slow_commits(request);
+        let is_long = self.long_queues.locked().contains(&request.resource, now);
+        let may_flood = is_long && self.has_slow_commits(request);
         is_waiting_claim(request) && (may_flood || self.restriction(request).is_some())
     }
 
@@ -106,9 +107,10 @@ impl Pacer {
         let now = self.runtime.now();
         let is_long = self.edits_waiters(record) && is_long(record, stored.now);
         if is_long {
-            self.long_queues.insert(&request.resource, now);
+            let mut long_queues = self.long_queues.locked();
+            long_queues.insert(&request.resource, now, RECENT_LOCK_TTL);
         } else {
-            self.long_queues.remove(&request.resource);
+            self.long_queues.locked().remove(&request.resource);
         }
 
         let limit = self.queue_limit(record, stored, request);

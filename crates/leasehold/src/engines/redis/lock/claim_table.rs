@@ -6,20 +6,18 @@
 //! Redis that shows its claims to other clients.
 
 use crate::engine::Request;
+use crate::engines::record::claims::RecentLocks;
 use crate::engines::redis::transport::connection::Connection;
 use leasehold_core::{ClaimId, Durability, Instant, ReqNo, ResourceName, Token};
 use leasehold_wire::{Change, HoldState};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a lock counts as contended after a claim found another claim on it.
+/// How long a lock counts as contended after a claim found another claim on it. Its requests then
+/// skip the fast path, which would fail and cost a round trip.
 const CONTENTION_TTL: Duration = Duration::from_secs(5);
-
-/// How many contended locks are remembered. At this limit, expired entries are dropped.
-const MAX_CONTENDED: usize = 4096;
 
 pub(crate) type Connections = SmallVec<[Arc<Connection>; 1]>;
 
@@ -27,8 +25,7 @@ pub(crate) type Connections = SmallVec<[Arc<Connection>; 1]>;
 #[derive(Debug, Default)]
 pub(crate) struct ClaimTable {
     open: FxHashMap<ClaimId, OpenClaim>,
-    /// When each lock was last found contended.
-    contended: HashMap<ResourceName, Instant>,
+    contended: RecentLocks,
     /// Finished claims that are still in the registry.
     removed: Vec<ClaimId>,
     /// True if there are changes that the registry writer has not taken yet.
@@ -268,29 +265,14 @@ impl ClaimTable {
     }
 
     pub(crate) fn is_contended(&self, resource: &ResourceName, now: Instant) -> bool {
-        !self.contended.is_empty()
-            && self
-                .contended
-                .get(resource)
-                .is_some_and(|at| now.since(*at) < CONTENTION_TTL)
+        self.contended.contains(resource, now)
     }
 
     pub(crate) fn set_contended(&mut self, resource: &ResourceName, value: bool, now: Instant) {
-        if !value {
-            if !self.contended.is_empty() {
-                self.contended.remove(resource);
-            }
-            return;
-        }
-
-        // If the map stays full, the lock is not recorded. That only costs its requests a round
-        // trip, since the fast path falls back to the script.
-        if self.contended.len() >= MAX_CONTENDED {
-            self.contended
-                .retain(|_, at| now.since(*at) < CONTENTION_TTL);
-        }
-        if self.contended.len() < MAX_CONTENDED {
-            self.contended.insert(resource.clone(), now);
+        if value {
+            self.contended.insert(resource, now, CONTENTION_TTL);
+        } else {
+            self.contended.remove(resource);
         }
     }
 
