@@ -23,10 +23,12 @@ const HARMLESS_WRITES_PER_ENTRY: u32 = 20;
 
 const MIN_BACKOFF_DELAY: Duration = Duration::from_secs(1);
 /// The longest backoff grows from the first to the second, so that a single burst costs little.
+/// If it did not grow, a busy client would lose its turns in a lasting overload.
 const INITIAL_MAX_BACKOFF_DELAY: Duration = Duration::from_millis(2500);
 const MAX_BACKOFF_DELAY: Duration = Duration::from_secs(5);
 
-/// How many limits follow the backoff, each twice as high as the last.
+/// How many limits follow the backoff, each twice as high as the last. Without them, all waiters
+/// would return at once, and readers or writers would starve.
 const RECOVERY_STEPS: u32 = 4;
 const MIN_STEP_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -108,6 +110,7 @@ impl LockHistory {
     }
 
     /// True if a waiter with this timeout outlasts those ahead of it, and so is never restricted.
+    /// Outside the queue, it would lose a turn that it could have had.
     pub fn is_patient(&self, timeout: Duration) -> bool {
         timeout > patient_timeout(self.last_wait.timeout)
     }
@@ -200,7 +203,8 @@ impl Restriction {
     }
 
     /// A queue of so many entries is *harmless*, and any request may join it: even if they all
-    /// time out, their withdrawals leave the store mostly idle.
+    /// time out, their withdrawals leave the store mostly idle. Without this, callers would stay
+    /// outside for seconds after a burst.
     pub fn harmless_len(self, write_time: Duration, now: Instant) -> u32 {
         let time_left = self.gives_up_at.since(now);
         time_left.div_duration_f64(write_time * HARMLESS_WRITES_PER_ENTRY) as u32

@@ -91,6 +91,7 @@ impl Pacer {
             self.report_symptom(name, Symptom::Busy);
         }
 
+        // Without this sign, the waiters of a held mutex would keep joining and leaving its queue.
         if self.claims.has_withdrawal(requests) {
             self.report_symptom(name, Symptom::WastedWrite);
         }
@@ -115,7 +116,8 @@ impl Pacer {
             && !self.claims.locks().is_renewing(&requests[0].resource)
     }
 
-    /// Returns a random delay after a conflict, during which the holders can write.
+    /// Returns a random delay after a conflict, during which the holders can write. Otherwise all
+    /// losers would retry at once, and fail each other again.
     pub(super) fn backoff(&self, attempt: usize, request: &Request) -> Duration {
         let base = (self.rtt.estimate() * 2).saturating_sub(BACKOFF_REDUCTION);
         let max_delay = base.max(MIN_BACKOFF_LIMIT) * (1 << attempt.min(MAX_BACKOFF_DOUBLINGS));
@@ -149,7 +151,8 @@ impl Pacer {
         }
     }
 
-    /// True if the lock is probably free, so that a cheaper write than an edit can take it.
+    /// True if the lock is probably free, so that a cheaper write than an edit can take it. Behind
+    /// a pooler, an edit would cost the server about three times as much.
     pub(super) fn expects_no_other_claim(&self, name: &ResourceName) -> bool {
         let now = self.runtime.now();
         self.store.has_costly_edits && !self.shared_locks.locked().contains(name, now)

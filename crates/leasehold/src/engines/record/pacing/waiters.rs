@@ -19,6 +19,7 @@ const MAX_WAITERS_PER_WRITE: usize = 8;
 const SLOW_COMMITS: u32 = 150;
 
 /// Each of these counts of RTTs that fills a heartbeat interval halves a waiter's chance to join.
+/// Otherwise many would win before the first one's write shows that the vacancy is gone.
 const SLOW_STORE_ROUND_TRIPS: [u32; 3] = [192, 96, 48];
 
 /// The round trips that a request must have left to measure the RTT.
@@ -41,7 +42,8 @@ impl Pacer {
             return writes;
         }
 
-        // A client refreshes its entries with one edit.
+        // A client refreshes its entries with one edit. If each counted as a write, the waiters of
+        // a few clients would stay outside, and lose their order.
         let per_client = record.queue().len() / waiting_clients(record).len();
         let per_write = per_client.min(MAX_WAITERS_PER_WRITE);
 
@@ -61,7 +63,8 @@ impl Pacer {
     }
 
     /// True if the caller should read the record again to measure the RTT: the queue looks too full
-    /// for this waiter, but the limit rests on too few samples.
+    /// for this waiter, but the limit rests on too few samples. A new client would otherwise join
+    /// the full queue of a slow store.
     pub(crate) fn needs_sample(&self, record: &Record, stored: &Stored, request: &Request) -> bool {
         let rtt = self.rtt.estimate();
         let samples = self.rtt.samples();
@@ -78,7 +81,8 @@ impl Pacer {
             && has_time
     }
 
-    /// True if this request must not join the queue without knowing its length.
+    /// True if this request must not join the queue without knowing its length. With slow commits,
+    /// the blind writes to a full queue would delay the holders' renewals.
     pub(crate) fn must_read_first(&self, request: &Request) -> bool {
         let now = self.runtime.now();
         let is_long = self.long_queues.locked().contains(&request.resource, now);

@@ -45,7 +45,8 @@ impl QueueLimit {
     }
 
     /// Returns how many edits a heartbeat interval has room for. This equals a database's
-    /// `len_for` at 400 and at 100 commits per interval, but falls gradually between them.
+    /// `len_for` at 400 and at 100 commits per interval, but falls gradually between them. With a
+    /// step, slightly slower commits would leave most waiters of a long queue unordered.
     pub(crate) fn edits_for(commit: Duration, heartbeat: Duration) -> usize {
         let len_for = |commit| Self::DATABASE.len_for(commit, heartbeat);
         let [fast, slow] = [heartbeat / 400, heartbeat / 100];
