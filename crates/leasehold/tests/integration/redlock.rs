@@ -121,6 +121,25 @@ async fn new_client_waits_for_the_vote_that_shows_the_holder() {
     assert!(inspection.holders[0].claim == Some(guard.claim()) || has_timed_out);
 }
 
+/// A server that has missed the grant votes at a renewal, with a new ballot.
+#[tokio::test]
+async fn late_vote_does_not_change_the_token_shown() {
+    let servers = Servers::start(3);
+    let client = connect(&servers).await;
+    let vote = |ballot: u64| format!("{}+0@{ballot}", "f".repeat(32));
+    for (server, ballot) in servers.0.iter().zip([8, 7, 7]) {
+        server.query::<()>(&["SET", "leasehold:a", &vote(ballot), "EX", "600"]);
+    }
+
+    let start = Instant::now();
+    let inspection = client.inspect("a").await.unwrap();
+
+    // On a stalled machine, the last server can miss the timeout.
+    let has_timed_out = start.elapsed() >= Duration::from_millis(100);
+    let token = inspection.holders[0].token.unwrap();
+    assert!(token.as_u64() == 7 || has_timed_out, "{token}");
+}
+
 #[tokio::test]
 async fn renewal_leaves_no_vote_after_a_release_by_id() {
     let servers = Servers::start(3);

@@ -328,9 +328,12 @@ fn find_holder<'a>(quorum: &Quorum, views: &'a [View]) -> Option<(&'a Record, Op
     let last = states[(quorum.majority() - 1).min(states.len() - 1)];
 
     // Prefer a vote that is revoked or in cooldown, since that change may not have reached all
-    // servers yet. Then prefer the largest ballot, which is the latest round's.
+    // servers yet. Then prefer the most common one, since a server that votes late gets a ballot of
+    // its own, and then the largest ballot, which is the latest round's.
     let record = states.iter().max_by_key(|state| {
-        parse_vote(state).map(|vote| (vote.state != VoteState::Live, vote.ballot))
+        let vote = parse_vote(state)?;
+        let copies = states.iter().filter(|other| other.record == state.record);
+        Some((vote.state != VoteState::Live, copies.count(), vote.ballot))
     })?;
     Some((&record.record, last.left))
 }
