@@ -38,11 +38,12 @@ ON CONFLICT (resource) DO UPDATE SET claim = excluded.claim, token = CASE
   ELSE 0 END`
 
 	// MySQL may ignore the constraint. So for a stale holder, the product overflows, and the error
-	// quotes the constraint's name.
+	// quotes the constraint's name, which the statement spells in hex.
 	mysqlWrite = `INSERT INTO leasehold_fence (resource, token, claim) VALUES (?, ?, ?)
 ON DUPLICATE KEY UPDATE
   token = IF(token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim)), VALUES(token),
-    LENGTH(CONCAT('a_newer_holder' '_has_written', token)) * 9223372036854775807),
+    LENGTH(CONCAT(_ascii X'615f6e657765725f686f6c6465725f6861735f7772697474656e', token))
+      * 9223372036854775807),
   claim = VALUES(claim)`
 )
 

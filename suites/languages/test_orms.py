@@ -551,13 +551,15 @@ def test_python_warns_of_a_repeated_fence_only_if_stale(
         assert "do not catch its errors" in caplog.text
 
 
+@pytest.mark.parametrize("character_set", ["utf8mb4", "utf16"])
 def test_python_rejection_without_checks_undoes_only_the_fence_on_mariadb(
-    url_of: UrlOf, held: Held, caplog: pytest.LogCaptureFixture
+    url_of: UrlOf, held: Held, caplog: pytest.LogCaptureFixture, character_set: str
 ) -> None:
     bank = Bank(url_of("mariadb"))
 
     with bank.ignoring_checks(), closing(bank.connect()) as connection:
         cursor = connection.cursor()
+        cursor.execute(f"SET character_set_connection = {character_set}")
         cursor.execute("BEGIN")
         held.fence("mysql", cursor.execute)
         held.fence("mysql", cursor.execute)

@@ -46,13 +46,14 @@ VALUES(token), 0),
   claim = VALUES(claim)"""
 
 # This also fails if the database ignores the CHECK constraint: for a stale holder, the product
-# overflows, and the error quotes the constraint's name. `Fence.mysql` cannot use it, because its
-# callers catch the driver's error for a violated constraint.
+# overflows, and the error quotes the constraint's name, which the statement spells in hex.
+# `Fence.mysql` cannot use it, because its callers catch the error for a violated constraint.
 MYSQL_GUARDED_WRITE = """INSERT INTO leasehold_fence (resource, token, claim) VALUES ($1, $2, $3)
 ON DUPLICATE KEY UPDATE
   token = IF(token < VALUES(token) OR (token = VALUES(token) AND claim = VALUES(claim)), \
 VALUES(token),
-    LENGTH(CONCAT('a_newer_holder' '_has_written', token)) * 9223372036854775807),
+    LENGTH(CONCAT(_ascii X'615f6e657765725f686f6c6465725f6861735f7772697474656e', token))
+      * 9223372036854775807),
   claim = VALUES(claim)"""
 
 # KEYS[1] is the value, and KEYS[2] has "TOKEN CLAIM" of its newest holder. ARGV has the caller's
