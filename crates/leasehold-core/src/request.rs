@@ -45,10 +45,8 @@ pub struct LeaseTerms {
     /// The cooldown after a lost hold.
     pub lock_delay: Duration,
     /// The value that the method `entry_ttl` returns, under its earlier name.
-    #[doc(hidden)]
     pub place_life: Duration,
     /// The value that the method `heartbeat_interval` returns, under its earlier name.
-    #[doc(hidden)]
     pub place_margin: Duration,
 }
 

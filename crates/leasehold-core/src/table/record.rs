@@ -28,7 +28,6 @@ pub struct Record {
     /// The holds, in the order of their grants.
     pub holds: Vec<HoldEntry>,
     /// The value that the method `queue` returns, under its earlier name.
-    #[doc(hidden)]
     pub places: Vec<QueueEntry>,
 }
 
@@ -73,7 +72,6 @@ pub struct QueueEntry {
     /// How many permits it will get out of the capacity in use.
     pub permits: u32,
     /// The value that the method `original_request` returns, under its earlier name.
-    #[doc(hidden)]
     pub asked: Option<PermitRequest>,
     /// The number of the claim's latest request.
     pub no: ReqNo,
