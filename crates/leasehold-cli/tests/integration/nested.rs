@@ -38,6 +38,44 @@ fn inner_run_acquires_other_lock_and_both_can_be_joined() {
 }
 
 #[test]
+fn recipe_runs_one_job_queues_one_and_skips_others() {
+    let recipes = include_str!("../../../../docs/guides/recipes.md");
+    let (_, section) = recipes.split_once("## One runs, one waits").unwrap();
+    let (_, block) = section.split_once("```text\n").unwrap();
+    let (recipe, _) = block.split_once("```").unwrap();
+    let run = concat!(env!("CARGO_BIN_EXE_leasehold"), " run");
+    let script = recipe
+        .replace("leasehold run", run)
+        .replace("/etc/leasehold/url", "url")
+        .replace("./sync.sh", "sh job");
+
+    let dir = TestDir::new();
+    let job = "echo start >> log; touch up; until [ -e go ]; do sleep 0.05; done; echo end >> log";
+    std::fs::write(dir.path("job"), job).unwrap();
+    std::fs::write(dir.path("url"), dir.url()).unwrap();
+    let trigger = |name| dir.start_command(name, dir.command("sh", &["-c", &script]));
+
+    let mut running = trigger("running");
+    wait_for_file(&dir.path("up"));
+    let mut waiting = trigger("waiting");
+    wait_for("the second run to queue", || {
+        out(&dir.output(&["inspect", "sync"]))
+            .contains("waits")
+            .then_some(())
+    });
+    for name in ["third", "fourth"] {
+        assert_eq!(trigger(name).wait().code(), Some(0));
+    }
+    assert_eq!(dir.read("log"), "start\n");
+
+    std::fs::write(dir.path("go"), "").unwrap();
+
+    assert_eq!(running.wait().code(), Some(0));
+    assert_eq!(waiting.wait().code(), Some(0));
+    assert_eq!(dir.read("log"), "start\nend\nstart\nend\n");
+}
+
+#[test]
 fn same_name_in_another_store_is_not_joined() {
     let dir = TestDir::new();
     let script = "$LEASEHOLD run a --wait 0s --url sqlite:other.db --report inner -- true";
