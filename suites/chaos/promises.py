@@ -10,12 +10,12 @@ RECONNECT = 1.0
 
 
 def heartbeat(ttl: float) -> float:
-    """Return a waiter's heartbeat interval (operations/operating.md)."""
+    """Return a waiter's heartbeat interval (concepts/how-a-lock-works.md)."""
     return min(ttl / 4, 2)
 
 
 def survivable(ttl: float) -> float:
-    """Return the longest outage that a holder survives (operations/operating.md)."""
+    """Return the longest outage that a holder survives (concepts/choosing-a-ttl.md)."""
     return 0.65 * ttl - 1
 
 

@@ -23,16 +23,18 @@ def read(path: str) -> str:
     return (DOCS / path).read_text()
 
 
+def for_server(page: str, url: str) -> str:
+    page = page.replace("redis://localhost", url)
+    return re.sub(r"\btimeout=5\b", f"timeout={LIMIT}", page)  # for a slow machine
+
+
 def run(start: Start, url: str, page: str, *, before: str = "", after: str = "") -> None:
     """Run a page's examples between two scripts. The second finds their output in `printed`."""
-    page = page.replace("redis://localhost", url)
-    page = re.sub(r"\btimeout=5\b", f"timeout={LIMIT}", page)  # for a slow machine
-
     script = [
         f"sys.path.append({str(TESTS)!r}); import manual",
         "del leasehold_lock, locks, threading",  # the page must define these itself
         dedent(before),
-        f"printed = manual.run_page({page!r}, globals())",
+        f"printed = manual.run_page({for_server(page, url)!r}, globals())",
         dedent(after),
         "say('done')",
     ]
@@ -49,12 +51,40 @@ def test_the_python_page_runs(start: Start, url: str) -> None:
         database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
         settings.configure(DATABASES={"default": database})
     """
+    after = "assert not printed, printed"
+
+    run(start, url, read("clients/python.md"), before=before, after=after)
+
+
+def test_the_page_on_redis_py_runs(start: Start, url: str) -> None:
     after = """
         assert printed[-1].startswith("the fencing token is"), printed
         assert len(printed) == 1, printed
     """
 
-    run(start, url, read("clients/python.md"), before=before, after=after)
+    run(start, url, read("clients/redis-py.md"), after=after)
+
+
+def test_set_nx_and_leasehold_hold_the_same_key(start: Start, tmp_path: Path) -> None:
+    page = read("concepts/from-setnx-or-redisson.md")
+    # This repeats both examples, and competes for the lock during each payment.
+    after = """
+        key, taken = "order:123:pay", []
+        other = leasehold_lock.connect(store + "?prefix=")
+
+        def pay(order):
+            with other.lock(key).try_acquire() as held:
+                taken.append((held, client.set(key, "other", nx=True)))
+
+        for block in manual.blocks(page, "python"):
+            manual.run_block(block, globals())
+            assert not client.exists(key)
+        assert taken == [(None, None)] * 2, taken
+    """
+
+    with redis_server(tmp_path) as (url, _):
+        before = f"store = {url!r}; page = {for_server(page, url)!r}"
+        run(start, url, page, before=before, after=after)
 
 
 def test_the_quick_start_runs(start: Start, url: str) -> None:

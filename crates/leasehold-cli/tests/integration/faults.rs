@@ -215,7 +215,7 @@ fn frozen_store_leaves_no_tree() {
     assert_eq!(holder.wait().code(), Some(70), "{}", dir.read("holder.err"));
 }
 
-/// Checks the bound in docs/operations/operating.md at several points of the renewal interval.
+/// Checks the bound in docs/concepts/choosing-a-ttl.md at several points of the renewal interval.
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn command_survives_outage_of_half_ttl_minus_grace() {

@@ -28,7 +28,7 @@ impl Checker<'_> {
     }
 
     /// Checks that a holder survived an outage shorter than `0.65 × ttl − 1 s`, the bound from
-    /// "Choosing a TTL" in `docs/operations/operating.md`.
+    /// `docs/concepts/choosing-a-ttl.md`.
     pub(super) fn check_survives_outage(&self, attempt: &Attempt) -> Breach {
         let (at, reason) = self.unexplained_loss(attempt)?;
         let ttl = attempt.job.options.ttl;

@@ -1,7 +1,7 @@
 """A lock that takes the place of `redis.lock.Lock`, with the same arguments and methods.
 
 Use it as `Lock(client, "name")`, or as `client.lock("name", lock_class=Lock)`. It excludes locks of
-redis-py with the same name. `docs/clients/python.md` lists the differences.
+redis-py with the same name. `docs/clients/redis-py.md` lists the differences.
 """
 
 from __future__ import annotations

@@ -73,7 +73,7 @@ class ManualTest {
   }
 
   private static String springCode() throws IOException {
-    return codeOf("clients/spring.md");
+    return codeOf("clients/spring.md") + codeOf("clients/jpa.md");
   }
 
   private static String codeOf(String page) throws IOException {
@@ -92,8 +92,13 @@ class ManualTest {
         class School%x {
           interface Student {}
           interface Place { void cancel(); }
-          interface Course { List<Place> getPlaces(); void addPlace(Student student); }
-          interface Courses { Optional<Course> findById(long id); }
+          interface Course {
+            List<Place> getPlaces();
+            void addPlace(Student student);
+            int getFreeSeats();
+            void setFreeSeats(int seats);
+          }
+          interface Courses { Optional<Course> findById(long id); Course save(Course course); }
 
           Courses courses;
           %s
