@@ -24,6 +24,13 @@
       <version>${redisson.version}</version>
       <optional>true</optional>
     </dependency>
+    <!-- For the manual's hand-written lock. -->
+    <dependency>
+      <groupId>redis.clients</groupId>
+      <artifactId>jedis</artifactId>
+      <version>6.2.0</version>
+      <scope>test</scope>
+    </dependency>
   </dependencies>
 
   <build>
