@@ -550,4 +550,93 @@ mod tests {
         last.on_command_exit();
         assert_eq!(last.kill_leftovers(at(1_000)), Some(TreeAction::Kill));
     }
+
+    const TTL_PAGE: &str = include_str!("../../../../docs/concepts/choosing-a-ttl.md");
+
+    #[test]
+    fn manual_has_the_shortest_ttl_for_each_outage() {
+        let (_, table) = TTL_PAGE.split_once("|--:|--:|--:|--:|\n").unwrap();
+        let rows: Vec<&str> = table.lines().take_while(|row| !row.is_empty()).collect();
+        let graces = [KillTimes::DEFAULT_KILL_DELAY, Duration::from_secs(1)];
+
+        for row in &rows {
+            let outage = row.split(' ').nth(1).unwrap().parse().unwrap();
+            let library = shortest_ttl(outage, library_outage);
+            let [run, brief] = graces.map(|grace| shortest_ttl(outage, |t| run_outage(t, grace)));
+
+            let expected = format!("| {outage} s | {library} s | {run} s | {brief} s |");
+            assert_eq!(*row, expected);
+        }
+        assert!(!rows.is_empty());
+    }
+
+    #[test]
+    fn manual_has_the_outage_that_a_command_survives() {
+        let ttl = leasehold::HoldPolicy::default().ttl;
+        let grace = KillTimes::DEFAULT_KILL_DELAY;
+        let (percent, retry) = library_formula();
+
+        let library = library_outage(ttl).as_secs();
+        let run = run_outage(ttl, grace);
+        let run_percent = (run + grace + retry).as_millis() * 100 / ttl.as_millis();
+        let retry = retry.as_secs();
+
+        for text in [
+            format!("× TTL − {retry} s | {library} s |"),
+            format!(
+                "| 0.{run_percent} × TTL − grace − {retry} s | {} s |",
+                run.as_secs()
+            ),
+            format!("(outage + {retry} s) / 0.{percent},"),
+            format!("(outage + grace + {retry} s) / 0.{run_percent}."),
+        ] {
+            assert!(TTL_PAGE.contains(&text), "the page lacks {text}");
+        }
+    }
+
+    #[test]
+    fn redis_page_has_the_ttl_for_a_planned_failover() {
+        let page = include_str!("../../../../docs/stores/redis.md");
+        let line = page
+            .lines()
+            .find(|line| line.contains("outage of 1 to 2 s"));
+
+        let ttl = shortest_ttl(2, |ttl| run_outage(ttl, KillTimes::DEFAULT_KILL_DELAY));
+
+        assert!(
+            line.unwrap().ends_with(&format!("at least {ttl} s.")),
+            "{ttl}"
+        );
+    }
+
+    /// Returns the shortest TTL that covers the outage. Both are in seconds.
+    fn shortest_ttl(outage: u64, survived: impl Fn(Duration) -> Duration) -> u64 {
+        (1..1000)
+            .find(|ttl| survived(Duration::from_secs(*ttl)) >= Duration::from_secs(outage))
+            .unwrap()
+    }
+
+    /// Returns the longest outage that does not cause SIGTERM.
+    fn run_outage(ttl: Duration, grace: Duration) -> Duration {
+        let deadline = at(0) + ttl;
+        let sigterm_at = TreeRules::new(KillTimes::for_ttl(ttl, grace), true, deadline).next_tick();
+        library_outage(ttl).saturating_sub(deadline.since(sigterm_at))
+    }
+
+    fn library_outage(ttl: Duration) -> Duration {
+        let (percent, retry) = library_formula();
+        (ttl * percent / 100).saturating_sub(retry)
+    }
+
+    /// Reads the share of the TTL and the retry delay from the page. The CLI cannot use the holder's
+    /// rules, so `ttl_advice` in `leasehold-core` checks these two numbers.
+    fn library_formula() -> (u32, Duration) {
+        let (_, formula) = TTL_PAGE.split_once("| Library | 0.").unwrap();
+        let (percent, rest) = formula.split_once(" × TTL − ").unwrap();
+        let (retry, _) = rest.split_once(" s").unwrap();
+        (
+            percent.parse().unwrap(),
+            Duration::from_secs(retry.parse().unwrap()),
+        )
+    }
 }

@@ -7,6 +7,7 @@ mod hand_off;
 mod hold;
 mod invariants;
 mod overdue;
+mod ttl_advice;
 
 use super::*;
 use crate::policy::Renewal;
