@@ -81,9 +81,13 @@ fn forward_until_lock(mut client: TcpStream, mut server: TcpStream, has_lock: &A
     let mut bytes = [0; 1 << 16];
     while let Ok(count @ 1..) = client.read(&mut bytes) {
         let request = &bytes[..count];
-        if !has_lock.load(Ordering::Relaxed) && server.write_all(request).is_ok() {
-            let sets_lock = request.windows(6).any(|part| part == b"\r\nNX\r\n");
-            has_lock.fetch_or(sets_lock, Ordering::Relaxed);
+        let sets_lock = request.windows(6).any(|part| part == b"\r\nNX\r\n");
+
+        // The flag is set before the request is forwarded. Otherwise the client could get its grant
+        // and pass a request on another connection while this thread is descheduled.
+        let is_stalled = has_lock.fetch_or(sets_lock, Ordering::SeqCst);
+        if !is_stalled && server.write_all(request).is_err() {
+            return;
         }
     }
 }
