@@ -8,13 +8,14 @@ use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
 use crate::engines::record::store::{
-    Change, EditSupport, Page, PageRequest, RecordStore, Scheduler, Stored, Write,
+    Change, EditSupport, Page, PageRequest, RecordStore, Scheduler, StoreProperties, Stored, Write,
 };
 use crate::engines::record::support::batch::{BatchDatabase, BatchError, Batcher};
 use crate::engines::record::support::batch_statement::{self as batch, StatementKind};
 use crate::engines::record::support::link::{IoTask, Link, Opener};
 use crate::error::Error;
 use crate::runtime::hooks::{NetworkResponse, SimulatedPool};
+use async_trait::async_trait;
 use leasehold_core::hand_off::HandOff;
 use leasehold_core::table::{Edit, EditAction, LineEdit};
 use leasehold_core::{Instant, LeaseTerms, ReqNo, ResourceName};
@@ -394,12 +395,17 @@ impl SimulatedDatabase {
     }
 }
 
+#[async_trait]
 impl RecordStore for SimulatedDatabase {
-    const NAME: &'static str = "simulated";
-    const HAS_CHEAP_CONFLICTS: bool = true;
-    const HAS_COSTLY_EDITS: bool = true;
-    const HANDS_OFF_MUTEXES: bool = true;
-    const CAN_ARBITRATE_FALLBACK: bool = true;
+    fn properties(&self) -> StoreProperties {
+        StoreProperties {
+            has_cheap_conflicts: true,
+            has_costly_edits: true,
+            hands_off_mutexes: true,
+            can_arbitrate_fallback: true,
+            ..StoreProperties::new("simulated")
+        }
+    }
 
     fn notifies(&self) -> bool {
         self.batcher.database.is_notified.load(Ordering::Relaxed)

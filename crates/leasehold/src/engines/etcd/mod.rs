@@ -31,7 +31,7 @@ use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
 use crate::engines::record::store::{
-    Change, Notification, Page, PageRequest, RecordStore, Stored, Write,
+    Change, Notification, Page, PageRequest, RecordStore, StoreProperties, Stored, Write,
 };
 use crate::engines::record::support::leases::{self, LeaseTracker, Retention};
 use crate::engines::record::support::link::Link;
@@ -39,6 +39,7 @@ use crate::error::Error;
 use crate::runtime::Runtime;
 use crate::url::CredentialSource;
 use crate::url::settings::StoreUrl;
+use async_trait::async_trait;
 use futures_util::future::try_join_all;
 use leasehold_core::table::{Record, Tokens};
 use leasehold_core::{ReqNo, ResourceName};
@@ -56,6 +57,8 @@ use std::time::Duration;
 use timers::TimerBudget;
 use tokio::sync::Mutex;
 use tonic::Status;
+
+const NAME: &str = "etcd";
 
 /// Connects to the servers at `url`: `etcd://[user:password@]host[:port][,host…][?prefix=…]`, or
 /// `etcd+tls://…` (also `?ca=FILE`, `?cert=FILE&key=FILE`).
@@ -80,7 +83,7 @@ pub(crate) async fn connect_as(
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
     let claims = Claims::new(context.events.clone(), context.runtime());
-    let tag_error = |error: Error| error.with_engine(Etcd::NAME);
+    let tag_error = |error: Error| error.with_engine(NAME);
     let (opener, prefix) = parse_url(url, credentials, &context, &claims).map_err(tag_error)?;
 
     let link = Link::new(Arc::new(opener), context.runtime(), claims.clone());
@@ -340,13 +343,18 @@ fn delete(RangeRequest { key, range_end }: RangeRequest) -> RequestOp {
     }
 }
 
+#[async_trait]
 impl RecordStore for Etcd {
-    const NAME: &'static str = "etcd";
-    const HAS_CHEAP_CONFLICTS: bool = true;
-    const SWEEP_INTERVAL: Option<Duration> = None;
-    /// Each appended request remains a key until the record's next write, which long leases delay.
-    const MAX_APPEND_TTL: Duration = Duration::from_secs(60);
-    const APPENDS_EXPIRE: bool = true;
+    fn properties(&self) -> StoreProperties {
+        StoreProperties {
+            has_cheap_conflicts: true,
+            sweep_interval: None,
+            // Each appended request remains a key until the record's next write, which long leases delay.
+            max_append_ttl: Duration::from_secs(60),
+            appends_expire: true,
+            ..StoreProperties::new(NAME)
+        }
+    }
 
     fn notifies(&self) -> bool {
         true

@@ -1,5 +1,6 @@
 //! The `doctor` checks for Kubernetes.
 
+use super::NAME;
 use super::api::{Api, ApiResponse};
 use super::cluster::{self, Cluster};
 use super::{Kubernetes, dry_run_create, timestamps_updates};
@@ -20,7 +21,7 @@ const VERBS: [&str; 6] = ["get", "list", "watch", "create", "patch", "delete"];
 /// # Errors
 /// Fails if the server is unreachable or rejects this user.
 pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding>, Error> {
-    let tag_error = |error: Error| error.with_engine(Kubernetes::NAME);
+    let tag_error = |error: Error| error.with_engine(NAME);
     let cluster = Cluster::find(&cluster::parse_url(url).map_err(tag_error)?).map_err(tag_error)?;
     let api = Api::new(cluster, runtime).map_err(tag_error)?;
 

@@ -30,7 +30,7 @@ use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
 use crate::engines::record::store::{
-    Change, Page, PageRequest, Polling, QueueLimit, RecordStore, Stored, Write,
+    Change, Page, PageRequest, Polling, QueueLimit, RecordStore, StoreProperties, Stored, Write,
 };
 use crate::engines::record::support::leases::{self, LeaseTracker, StoreTimes};
 use crate::engines::record::support::name_encoding::{encode_name, is_reserved};
@@ -39,6 +39,7 @@ use crate::error::{Error, ErrorKind};
 use crate::net::http;
 use crate::runtime::{Runtime, Unpoisoned};
 use api::{Api, ApiResponse};
+use async_trait::async_trait;
 use cluster::{Cluster, LeaseNames};
 use lease::{LABEL_KEY, Lease, field_manager, remove_record_patch, resource_version, with_record};
 use leasehold_core::table::Tokens;
@@ -50,6 +51,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use watch::LeaseWatches;
 
+const NAME: &str = "kubernetes";
+
 /// Connects to the cluster that kubectl would use: `kubernetes://NAMESPACE`, also `?context=NAME`,
 /// `?kubeconfig=FILE`, `?in_cluster=false` and `?lease_names=literal`. In a pod, its service account is enough.
 ///
@@ -60,7 +63,7 @@ use watch::LeaseWatches;
 /// # Cancel safety
 /// If the future is dropped, its request stops within 30 s.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
-    let tag_error = |error: Error| error.with_engine(Kubernetes::NAME);
+    let tag_error = |error: Error| error.with_engine(NAME);
     let address = cluster::parse_url(url).map_err(tag_error)?;
     let cluster = Cluster::find(&address).map_err(tag_error)?;
 
@@ -406,19 +409,23 @@ impl Namespace {
     }
 }
 
+#[async_trait]
 impl RecordStore for Kubernetes {
-    const NAME: &'static str = "kubernetes";
-    /// Each sweep fetches all leases of the namespace that have a record.
-    const SWEEP_INTERVAL: Option<Duration> = Some(Duration::from_secs(60));
-    const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-
-    const QUEUE_LIMIT: QueueLimit = QueueLimit::HTTP;
-    /// A poll sends no request. It keeps the watch open, which reports each change at once.
-    const POLLING: Polling = Polling {
-        base: Duration::from_secs(1),
-        max: Duration::from_secs(2),
-        backoff: true,
-    };
+    fn properties(&self) -> StoreProperties {
+        StoreProperties {
+            // Each sweep fetches all leases of the namespace that have a record.
+            sweep_interval: Some(Duration::from_secs(60)),
+            max_heartbeat_interval: Duration::from_secs(10),
+            queue_limit: QueueLimit::HTTP,
+            // A poll sends no request. It keeps the watch open, which reports each change at once.
+            polling: Polling {
+                base: Duration::from_secs(1),
+                max: Duration::from_secs(2),
+                backoff: true,
+            },
+            ..StoreProperties::new(NAME)
+        }
+    }
 
     fn with_likely_ends(&self, name: &ResourceName, stored: &Stored) -> Option<Stored> {
         let times = self.shared.clock.times(&self.shared.api.http, None);

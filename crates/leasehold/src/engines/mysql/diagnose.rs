@@ -1,5 +1,6 @@
 //! The checks of `leasehold doctor` for MySQL and MariaDB.
 
+use super::NAME;
 use super::config::Target;
 use super::products::{self, COUNTER_REMEDY, COUNTER_RISK};
 use super::settings::{AUTOINC_REMEDY, AUTOINC_RISK, ServerSettings};
@@ -30,7 +31,7 @@ const FLUSH_COST: &str = "the commits of every application on this server wait f
 
 /// Checks the server at `url`, and creates nothing. Fails if it is unreachable or rejects the user.
 pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding>, Error> {
-    let target = Target::parse(url).map_err(|error| error.with_engine(Mysql::NAME))?;
+    let target = Target::parse(url).map_err(|error| error.with_engine(NAME))?;
     let timed_out = dial::no_connection(&target.endpoint, ErrorKind::TimedOut);
     let name = target.database().to_owned();
     let claims = Claims::new(EventSender::new(|_| {}).with_read_only(true), runtime);
@@ -38,7 +39,7 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
     let settings = dial::with_stall_timeout(runtime, QUERY_TIMEOUT, read_settings(&opener)).await;
     let (server, settings, tables) = settings
         .unwrap_or(Err(timed_out))
-        .map_err(|error| error.with_engine(Mysql::NAME))?;
+        .map_err(|error| error.with_engine(NAME))?;
 
     let value = |name: &str| settings.get(name).map_or("", String::as_str);
     let mut findings = vec![check_version(&server)];

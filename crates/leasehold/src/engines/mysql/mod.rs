@@ -33,7 +33,7 @@ use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
 use crate::engines::record::store::{
-    Change, EditSupport, Page, PageRequest, RecordStore, Scheduler, Stored, Write,
+    Change, EditSupport, Page, PageRequest, RecordStore, Scheduler, StoreProperties, Stored, Write,
 };
 use crate::engines::record::support::batch::{BatchDatabase, BatchError, Batcher, MAX_BATCH_SIZE};
 use crate::engines::record::support::batch_statement::{Statement, StatementKind};
@@ -42,6 +42,7 @@ use crate::error::Error;
 use crate::net::dial;
 use crate::runtime::{Runtime, Unpoisoned};
 use crate::url::CredentialSource;
+use async_trait::async_trait;
 use config::Target;
 use leasehold_core::table::Edit;
 use leasehold_core::{Instant, ResourceName};
@@ -53,6 +54,8 @@ use settings::ServerSettings;
 use std::io::ErrorKind as IoErrorKind;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
+
+const NAME: &str = "mysql";
 
 /// Connects to the database at `url`: `mysql://[user[:password]@]host[:port]/database`, or
 /// `mysql+tls://…` (also `?ca=FILE`, `?cert=FILE&key=FILE`).
@@ -82,7 +85,7 @@ async fn open_store(
     credentials: CredentialSource,
     context: &Context,
 ) -> Result<(Mysql, Claims), Error> {
-    let target = Target::parse(url).map_err(|error| error.with_engine(Mysql::NAME))?;
+    let target = Target::parse(url).map_err(|error| error.with_engine(NAME))?;
     let target = Target {
         credentials,
         ..target
@@ -101,7 +104,7 @@ async fn open_store(
         .link()
         .session()
         .await
-        .map_err(|error| error.with_engine(Mysql::NAME))?;
+        .map_err(|error| error.with_engine(NAME))?;
 
     Ok((store, claims))
 }
@@ -240,15 +243,20 @@ fn select_sql(condition: &str) -> String {
     )
 }
 
+#[async_trait]
 impl RecordStore for Mysql {
-    const NAME: &'static str = "mysql";
-    const REJECTION_CAUSE: &'static str = "this server's auto-increment counter is probably behind that of another server, as on TiDB if the table lacks AUTO_ID_CACHE=1; send all clients to one server, and run `leasehold doctor`";
-    const HAS_CHEAP_CONFLICTS: bool = true;
-    /// A *fallback* uses this database while Redis is down, and keeps a record here that decides
-    /// which of the two is in use. That needs the server's time with each read, and rows that do
-    /// not expire.
-    const CAN_ARBITRATE_FALLBACK: bool = true;
-    const MAX_POLL_SIZE: usize = MAX_BATCH_SIZE;
+    fn properties(&self) -> StoreProperties {
+        StoreProperties {
+            rejection_cause: "this server's auto-increment counter is probably behind that of another server, as on TiDB if the table lacks AUTO_ID_CACHE=1; send all clients to one server, and run `leasehold doctor`",
+            has_cheap_conflicts: true,
+            // A *fallback* uses this database while Redis is down, and keeps a record here that decides
+            // which of the two is in use. That needs the server's time with each read, and rows that do
+            // not expire.
+            can_arbitrate_fallback: true,
+            max_poll_size: MAX_BATCH_SIZE,
+            ..StoreProperties::new(NAME)
+        }
+    }
 
     /// Returns a statement for the user's own transaction. It fails unless the claim holds the
     /// lock, and locks the row, so that no other client acquires the lock before that transaction

@@ -1,5 +1,6 @@
 //! The `doctor` checks for object storage.
 
+use super::NAME;
 use super::Objects;
 use super::config::Bucket;
 use crate::engines::record::store::RecordStore;
@@ -17,7 +18,7 @@ const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 /// # Errors
 /// Fails if the store is unreachable, rejects this user, or has no conditional writes.
 pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding>, Error> {
-    let tag_error = |error: Error| error.with_engine(Objects::NAME);
+    let tag_error = |error: Error| error.with_engine(NAME);
     let bucket = Bucket::new(url, runtime).map_err(tag_error)?;
     let etags = bucket.probe(runtime).run().await.map_err(tag_error)?;
 

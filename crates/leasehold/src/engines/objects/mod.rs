@@ -27,7 +27,8 @@ use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
 use crate::engines::record::store::{
-    Change, Page, PageRequest, Polling, QueueLimit, RecordStore, Rejections, Stored, Write,
+    Change, Page, PageRequest, Polling, QueueLimit, RecordStore, Rejections, StoreProperties,
+    Stored, Write,
 };
 use crate::engines::record::support::leases::{self, LeaseTracker};
 use crate::engines::record::support::name_encoding::encode_name;
@@ -35,6 +36,7 @@ use crate::engines::record::support::store_clock::StoreClock;
 use crate::error::{Error, ErrorKind};
 use crate::net::http;
 use crate::runtime::{Runtime, Unpoisoned};
+use async_trait::async_trait;
 use config::Bucket;
 use futures_util::future::{ready, try_join_all};
 use futures_util::{StreamExt, TryStreamExt};
@@ -50,6 +52,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use transport::to_error;
 
+const NAME: &str = "objects";
+
 /// Connects to the bucket at `url`: `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or
 /// `az://CONTAINER/PREFIX?account=NAME`, with `?endpoint=URL` for another server.
 ///
@@ -60,7 +64,7 @@ use transport::to_error;
 /// # Cancel safety
 /// If the future is dropped, its requests stop within 30 s.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
-    let tag_error = |error: Error| error.with_engine(Objects::NAME);
+    let tag_error = |error: Error| error.with_engine(NAME);
     let bucket = Bucket::new(url, context.runtime()).map_err(tag_error)?;
 
     let probe = bucket.probe(context.runtime());
@@ -337,20 +341,24 @@ async fn read_object(result: GetResult) -> Result<Object, Error> {
     })
 }
 
+#[async_trait]
 impl RecordStore for Objects {
-    const NAME: &'static str = "objects";
-    const SWEEP_INTERVAL: Option<Duration> = None;
-    const KEEPS_FREE_LOCKS: bool = true;
-    const ONE_TOKEN_ORDER: bool = false;
-    const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-    /// Polls start fast, to notice the end of a short hold, and slow down, since each costs money.
-    const POLLING: Polling = Polling {
-        base: Duration::from_millis(100),
-        max: Duration::from_secs(2),
-        backoff: true,
-    };
-
-    const QUEUE_LIMIT: QueueLimit = QueueLimit::HTTP;
+    fn properties(&self) -> StoreProperties {
+        StoreProperties {
+            sweep_interval: None,
+            keeps_free_locks: true,
+            one_token_order: false,
+            max_heartbeat_interval: Duration::from_secs(10),
+            // Polls start fast, to notice the end of a short hold, and slow down, since each costs money.
+            polling: Polling {
+                base: Duration::from_millis(100),
+                max: Duration::from_secs(2),
+                backoff: true,
+            },
+            queue_limit: QueueLimit::HTTP,
+            ..StoreProperties::new(NAME)
+        }
+    }
 
     fn with_likely_ends(&self, name: &ResourceName, stored: &Stored) -> Option<Stored> {
         self.leases
@@ -380,7 +388,7 @@ impl RecordStore for Objects {
             && self
                 .cached_version(name)
                 .is_some_and(|cached| cached.is_free);
-        let mut rejections = Rejections::new(Self::REJECTION_CAUSE);
+        let mut rejections = Rejections::new(self.properties().rejection_cause);
         loop {
             if !is_free {
                 let stored = self.load(name).await?;

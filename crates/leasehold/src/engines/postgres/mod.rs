@@ -30,7 +30,7 @@ use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
 use crate::engines::record::store::{
-    Change, EditSupport, Page, PageRequest, RecordStore, Scheduler, Stored, Write,
+    Change, EditSupport, Page, PageRequest, RecordStore, Scheduler, StoreProperties, Stored, Write,
 };
 use crate::engines::record::support::batch::{Batcher, MAX_BATCH_SIZE};
 use crate::engines::record::support::batch_statement::Statement;
@@ -39,6 +39,7 @@ use crate::error::Error;
 use crate::net::dial;
 use crate::runtime::Runtime;
 use crate::url::CredentialSource;
+use async_trait::async_trait;
 use config::{Host, Target};
 use futures_util::StreamExt;
 use futures_util::future::{poll_fn, try_join_all};
@@ -58,6 +59,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 #[cfg(feature = "tls")]
 use tokio_postgres::config::SslMode;
 use tokio_postgres::{AsyncMessage, Client, Config, Connection, NoTls};
+
+const NAME: &str = "postgres";
 
 /// Connects to the database at `url`:
 /// `postgres://[user[:password]@]host[:port][,host…]/database[?schema=…]`, or `postgres+tls://…`
@@ -90,7 +93,7 @@ async fn open_store(
     credentials: CredentialSource,
     context: &Context,
 ) -> Result<(Postgres, Claims), Error> {
-    let mut target = Target::parse(url).map_err(|error| error.with_engine(Postgres::NAME))?;
+    let mut target = Target::parse(url).map_err(|error| error.with_engine(NAME))?;
     target.credentials = credentials;
     let target = Arc::new(target);
 
@@ -127,7 +130,7 @@ async fn open_store(
         .link()
         .session()
         .await
-        .map_err(|error| error.with_engine(Postgres::NAME))?;
+        .map_err(|error| error.with_engine(NAME))?;
 
     Ok((store, claims))
 }
@@ -149,14 +152,19 @@ struct Postgres {
     batcher: Arc<Batcher<PgOpener>>,
 }
 
+#[async_trait]
 impl RecordStore for Postgres {
-    const NAME: &'static str = "postgres";
-    const HAS_CHEAP_CONFLICTS: bool = true;
-    const HAS_COSTLY_EDITS: bool = true;
-    const HANDS_OFF_MUTEXES: bool = true;
-    const CAN_ARBITRATE_FALLBACK: bool = true;
-    const TIMELINE_MARKER: &'static str = sql::TIMELINE_MARKER;
-    const MAX_POLL_SIZE: usize = MAX_BATCH_SIZE;
+    fn properties(&self) -> StoreProperties {
+        StoreProperties {
+            has_cheap_conflicts: true,
+            has_costly_edits: true,
+            hands_off_mutexes: true,
+            can_arbitrate_fallback: true,
+            timeline_marker: sql::TIMELINE_MARKER,
+            max_poll_size: MAX_BATCH_SIZE,
+            ..StoreProperties::new(NAME)
+        }
+    }
 
     fn transaction_check(&self) -> Option<String> {
         Some(self.batcher.database.target.sql.check_hold.clone())

@@ -125,7 +125,7 @@ async fn assert_only_changes_are_flushed(server: &PostgresServer, url: &str) {
         .unwrap();
     server.query(TRIGGER);
     server.set_synchronous_standby("absent");
-    let with_timeline = format!("{}\n", Postgres::TIMELINE_MARKER);
+    let with_timeline = format!("{}\n", super::sql::TIMELINE_MARKER);
 
     // All share one connection, so a setting that outlasted its statement would show too.
     let cases: [(&[Statement], Option<&[&str]>); 21] = [

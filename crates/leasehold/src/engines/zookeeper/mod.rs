@@ -25,7 +25,7 @@ use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
 use crate::engines::record::store::{
-    Change, Notification, Page, PageRequest, RecordStore, Stored, Write,
+    Change, Notification, Page, PageRequest, RecordStore, StoreProperties, Stored, Write,
 };
 use crate::engines::record::support::leases::{self, LeaseTracker, StoreTimes};
 use crate::engines::record::support::link::Link;
@@ -33,6 +33,7 @@ use crate::error::Error;
 use crate::runtime::{Runtime, Unpoisoned};
 use crate::url::CredentialSource;
 use crate::url::settings::StoreUrl;
+use async_trait::async_trait;
 use futures_util::future::{join, join_all, try_join_all};
 use leasehold_core::table::Tokens;
 use leasehold_core::{Instant, ResourceName};
@@ -43,6 +44,8 @@ use session::{ZooKeeperError, to_error};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+const NAME: &str = "zookeeper";
 
 /// Connects to the servers at `url`: `zookeeper://[user:password@]host[:port][,host…][/path]`.
 ///
@@ -67,13 +70,13 @@ pub(crate) async fn connect_as(
 ) -> Result<Arc<dyn Engine>, Error> {
     let claims = Claims::new(context.events.clone(), context.runtime());
     let opener = parse_url(url, credentials, &context, claims.clone())
-        .map_err(|error| error.with_engine(Zookeeper::NAME))?;
+        .map_err(|error| error.with_engine(NAME))?;
 
     let root = opener.root.clone();
     let link = Link::new(Arc::new(opener), context.runtime(), claims.clone());
     link.session()
         .await
-        .map_err(|error| error.with_engine(Zookeeper::NAME))?;
+        .map_err(|error| error.with_engine(NAME))?;
 
     let store = Zookeeper {
         link,
@@ -322,9 +325,14 @@ impl Zookeeper {
     }
 }
 
+#[async_trait]
 impl RecordStore for Zookeeper {
-    const NAME: &'static str = "zookeeper";
-    const MAX_APPEND_TTL: Duration = Duration::ZERO;
+    fn properties(&self) -> StoreProperties {
+        StoreProperties {
+            max_append_ttl: Duration::ZERO,
+            ..StoreProperties::new(NAME)
+        }
+    }
 
     fn notifies(&self) -> bool {
         true

@@ -2,6 +2,7 @@
 
 mod replication;
 
+use super::NAME;
 use super::config::Target;
 use super::location::common_schema;
 use super::products::{short_version, unsupported_product};
@@ -178,14 +179,14 @@ impl Server {
 }
 
 async fn examine(url: &str, runtime: &Runtime, read_only: bool) -> Result<Examined, Error> {
-    let target = Target::parse(url).map_err(|error| error.with_engine(Postgres::NAME))?;
+    let target = Target::parse(url).map_err(|error| error.with_engine(NAME))?;
     let timed_out = dial::no_connection(&target.endpoints(), ErrorKind::TimedOut);
     let reading = connect_and_read(target, runtime, read_only);
 
     dial::with_stall_timeout(runtime, QUERY_TIMEOUT, reading)
         .await
         .unwrap_or(Err(timed_out))
-        .map_err(|error| error.with_engine(Postgres::NAME))
+        .map_err(|error| error.with_engine(NAME))
 }
 
 /// Connects as a client would, unless the server's version shows that it is not supported.

@@ -8,20 +8,20 @@
 
 use super::locks::{Locks, MAX_APPENDED};
 use crate::engines::record::store::text::parse_error;
-use crate::engines::record::store::{Change, RecordStore, TIME_ZERO, Write};
+use crate::engines::record::store::{Change, TIME_ZERO, Write};
 use crate::error::Error;
 use leasehold_core::ResourceName;
 use leasehold_core::access::{AccessOperation, AccessRecord, AccessReply, AccessRequest};
 use std::time::Duration;
 
-impl<S: RecordStore> Locks<S> {
+impl Locks {
     /// Executes a request, and returns the state of the record after it. An append takes one round
     /// trip and never conflicts. A `Look` request appends nothing.
     pub(super) async fn access(&self, mut request: AccessRequest) -> Result<AccessReply, Error> {
         if matches!(request.operation(), AccessOperation::Join { .. }) {
             // The store replaces the marker with a value that changes when the database fails over,
             // so that readers can tell that the record may have lost writes.
-            request.history = S::TIMELINE_MARKER.into();
+            request.history = self.properties.timeline_marker.into();
         }
         let request = &request;
 

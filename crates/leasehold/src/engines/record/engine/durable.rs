@@ -15,11 +15,7 @@ use std::time::Duration;
 
 /// Returns `reply` once its grant or renewal is as durable as the request requires, with the lease
 /// shortened to the part that is durable. Any other reply is returned unchanged.
-pub(super) async fn confirm<S: RecordStore>(
-    store: &S,
-    request: &Request,
-    mut reply: Reply,
-) -> Reply {
+pub(super) async fn confirm(store: &dyn RecordStore, request: &Request, mut reply: Reply) -> Reply {
     // A grant must appear in the record with its token. A renewal names none, so any token counts.
     let (bound, token) = match &mut reply {
         Reply::Claim(Ok(ClaimReply::Granted(grant))) => (&mut grant.bound, Some(grant.token)),
@@ -42,7 +38,13 @@ pub(super) async fn confirm<S: RecordStore>(
         // engine holds that claim back while the replicas lag, and reports the error there.
         Err(error) if is_waiting && !error.is_permanent() => LeaseSpan::FromSend(Duration::ZERO),
         // The outcome is unknown, because the server may still have the hold.
-        Err(error) => return request.refuse(error.with_engine(S::NAME).with_unknown_outcome()),
+        Err(error) => {
+            return request.refuse(
+                error
+                    .with_engine(store.properties().name)
+                    .with_unknown_outcome(),
+            );
+        }
     };
 
     reply

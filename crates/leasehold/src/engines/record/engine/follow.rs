@@ -3,13 +3,12 @@
 use super::locks::Locks;
 use crate::engine::Inspection;
 use crate::engine::changes::wait_for_change;
-use crate::engines::record::store::RecordStore;
 use crate::error::Error;
 use leasehold_core::ResourceName;
 
 /// See [`Engine::watch`](crate::engine::Engine::watch).
-pub(super) async fn watch_holders<S: RecordStore>(
-    locks: &Locks<S>,
+pub(super) async fn watch_holders(
+    locks: &Locks,
     name: ResourceName,
     previous: Inspection,
 ) -> Result<Inspection, Error> {
@@ -21,5 +20,5 @@ pub(super) async fn watch_holders<S: RecordStore>(
     };
 
     let changed = wait_for_change(&locks.runtime, &previous, subscribe_and_read).await;
-    changed.map_err(|error| error.with_engine(S::NAME))
+    changed.map_err(|error| error.with_engine(locks.properties.name))
 }

@@ -18,7 +18,7 @@ use super::locks::Locks;
 use crate::engine::{Operation, Reply, Request};
 use crate::engines::record::claims::{CachedRecord, OpenClaim};
 use crate::engines::record::store::text;
-use crate::engines::record::store::{EditSupport, Notification, RecordStore, Stored, Write};
+use crate::engines::record::store::{EditSupport, Notification, Stored, Write};
 use crate::error::Error;
 use leasehold_core::hand_off::{HandOff, pending_joins};
 use leasehold_core::table::{HoldEntry, Record};
@@ -29,7 +29,7 @@ const PLAIN_RELEASE: Operation = Operation::Release(ReleaseMode::Own {
     keep: Duration::ZERO,
 });
 
-impl<S: RecordStore> Locks<S> {
+impl Locks {
     /// Tries a hand-off for the first request. If the store rejects it, it has served as the read.
     pub(super) async fn hand_off(&self, requests: &[Request]) -> Result<EditOutcome, Error> {
         let Some(hand_off) = self.plan_hand_off(requests) else {
@@ -76,7 +76,7 @@ impl<S: RecordStore> Locks<S> {
     }
 
     fn hands_off(&self) -> bool {
-        S::HANDS_OFF_MUTEXES && self.edit_support != EditSupport::None
+        self.properties.hands_off_mutexes && self.edit_support != EditSupport::None
     }
 
     /// A rejection would cost a round trip if this client knows the record, and need not read it.
@@ -132,7 +132,7 @@ impl<S: RecordStore> Locks<S> {
 
     /// Keeps a record that names `holder` for that claim's next request.
     pub(super) fn remember_record(&self, holder: ClaimId, record: CachedRecord) {
-        if S::HAS_CHEAP_CONFLICTS
+        if self.properties.has_cheap_conflicts
             && let Some(open) = self.claims.open().get_mut(&holder)
         {
             open.set_contended_record(record);
@@ -167,7 +167,10 @@ impl<S: RecordStore> Locks<S> {
         request: &Request,
         record: &Record,
     ) -> Option<Notification> {
-        if !S::HAS_CHEAP_CONFLICTS || request.operation != PLAIN_RELEASE || record.capacity != 1 {
+        if !self.properties.has_cheap_conflicts
+            || request.operation != PLAIN_RELEASE
+            || record.capacity != 1
+        {
             return None;
         }
 

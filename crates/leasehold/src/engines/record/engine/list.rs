@@ -5,7 +5,7 @@
 
 use super::locks::Locks;
 use crate::engine::{ClaimInfo, Inspection};
-use crate::engines::record::store::{PageRequest, RecordStore};
+use crate::engines::record::store::PageRequest;
 use crate::error::Error;
 use crate::runtime::Runtime;
 use futures_util::future::{Either, select};
@@ -29,10 +29,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns the locks that have a holder or a waiter, sorted by name. The store must first respond
 /// by `deadline`, and gets as much time for each later response.
-pub(super) async fn list_locks<S: RecordStore>(
-    locks: &Locks<S>,
-    deadline: Instant,
-) -> Result<Vec<Inspection>, Error> {
+pub(super) async fn list_locks(locks: &Locks, deadline: Instant) -> Result<Vec<Inspection>, Error> {
     let listing = pin!(read_pages(locks));
     let outage = pin!(probe_until_failure(locks, deadline));
 
@@ -45,7 +42,7 @@ pub(super) async fn list_locks<S: RecordStore>(
     }
 }
 
-async fn read_pages<S: RecordStore>(locks: &Locks<S>) -> Result<Vec<Inspection>, Error> {
+async fn read_pages(locks: &Locks) -> Result<Vec<Inspection>, Error> {
     let mut inspections = Vec::new();
     let mut next = Some(String::new());
     while let Some(after) = next {
@@ -89,10 +86,7 @@ fn unreadable_lock(name: ResourceName, error: &Error) -> Inspection {
     }
 }
 
-async fn probe_until_failure<S: RecordStore>(
-    locks: &Locks<S>,
-    deadline: Instant,
-) -> Result<Infallible, Error> {
+async fn probe_until_failure(locks: &Locks, deadline: Instant) -> Result<Infallible, Error> {
     let name = ResourceName::new(PROBE_NAME)?;
     let timeout = deadline.since(locks.runtime.now());
 

@@ -60,12 +60,12 @@ use sweep::Sweeper;
 use tokio::sync::Notify;
 
 /// One client's engine for a [`RecordStore`].
-pub(crate) struct RecordEngine<S: RecordStore> {
-    shared: Arc<Shared<S>>,
+pub(crate) struct RecordEngine {
+    shared: Arc<Shared>,
 }
 
-struct Shared<S> {
-    locks: Locks<S>,
+struct Shared {
+    locks: Locks,
     queues: Mutex<Queues>,
     /// Wakes [`Engine::close`] when the last request has completed.
     idle: Notify,
@@ -91,10 +91,14 @@ struct Queues {
     closing: bool,
 }
 
-impl<S: RecordStore> RecordEngine<S> {
+impl RecordEngine {
     /// Starts an engine on `store`, which must deliver its notifications to `claims`.
-    pub(crate) fn start(store: S, context: &Context, claims: Claims) -> Arc<dyn Engine> {
-        let locks = Locks::new(store, context, claims);
+    pub(crate) fn start(
+        store: impl RecordStore,
+        context: &Context,
+        claims: Claims,
+    ) -> Arc<dyn Engine> {
+        let locks = Locks::new(Arc::new(store), context, claims);
         let queues = Mutex::default();
         let idle = Notify::new();
         let sweeper = Sweeper::default();
@@ -115,45 +119,45 @@ impl<S: RecordStore> RecordEngine<S> {
     }
 
     /// Runs `op` on the driver's thread, where the connections live.
-    fn run<T, F>(&self, deadline: Instant, op: impl FnOnce(Arc<Shared<S>>) -> F) -> EngineFuture<T>
+    fn run<T, F>(&self, deadline: Instant, op: impl FnOnce(Arc<Shared>) -> F) -> EngineFuture<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
         let runtime = self.shared.locks.runtime.clone();
+        let name = self.shared.locks.properties.name;
         let future = op(Arc::clone(&self.shared));
         let task = self.shared.locks.runtime.spawn_with_output(async move {
             let result = runtime
                 .timeout_at(deadline, future)
                 .await
                 .unwrap_or_else(|| Err(Error::unanswered()));
-            result.map_err(|error| error.after_connect().with_engine(S::NAME))
+            result.map_err(|error| error.after_connect().with_engine(name))
         });
 
-        Box::pin(async { task.await.unwrap_or_else(|| Err(closed_error::<S>())) })
+        Box::pin(async move { task.await.unwrap_or_else(|| Err(closed_error(name))) })
     }
 }
 
-impl<S: RecordStore> Engine for RecordEngine<S> {
+impl Engine for RecordEngine {
     fn capabilities(&self) -> Capabilities {
-        let push = self.shared.locks.store.notifies();
-        let one_token_order = S::ONE_TOKEN_ORDER;
-        let max_heartbeat = S::MAX_HEARTBEAT_INTERVAL;
-        let with_queue = Capabilities::with_queue(S::NAME, Reach::Network);
+        let Locks {
+            store, properties, ..
+        } = &self.shared.locks;
         Capabilities {
             permits: true,
-            push,
-            one_token_order,
-            longest_beat: max_heartbeat,
-            keeps_free_locks: S::KEEPS_FREE_LOCKS,
-            ..with_queue
+            push: store.notifies(),
+            one_token_order: properties.one_token_order,
+            longest_beat: properties.max_heartbeat_interval,
+            keeps_free_locks: properties.keeps_free_locks,
+            ..Capabilities::with_queue(properties.name, Reach::Network)
         }
     }
 
     fn send(&self, request: Request) -> Option<Reply> {
         let mut queues = self.shared.queues.locked();
         if queues.closing {
-            return Some(request.refuse(closed_error::<S>()));
+            return Some(request.refuse(closed_error(self.shared.locks.properties.name)));
         }
 
         if matches!(request.operation, Operation::Claim(_)) {
@@ -199,11 +203,12 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
 
     fn wake(&self) -> Option<EngineFuture<()>> {
         let attempt = self.shared.locks.claims.activity.wake()?;
-        Some(Box::pin(async {
+        let name = self.shared.locks.properties.name;
+        Some(Box::pin(async move {
             if attempt.await {
                 return Ok(());
             }
-            Err(closed_error::<S>())
+            Err(closed_error(name))
         }))
     }
 
@@ -269,8 +274,8 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
     }
 
     fn access(&self, request: AccessRequest, deadline: Instant) -> EngineFuture<AccessReply> {
-        if !S::CAN_ARBITRATE_FALLBACK {
-            return cannot_arbitrate(S::NAME);
+        if !self.shared.locks.properties.can_arbitrate_fallback {
+            return cannot_arbitrate(self.shared.locks.properties.name);
         }
         // `run` gets no deadline, because a timeout must also make the store check its connection.
         // This client may send no other request that would detect a dead connection for a long
@@ -316,7 +321,7 @@ impl<S: RecordStore> Engine for RecordEngine<S> {
     }
 }
 
-impl<S: RecordStore> Shared<S> {
+impl Shared {
     /// Serves the requests for one name until none is left. Requests that arrive while others are
     /// in flight are sent together.
     async fn process_queue(self: Arc<Self>, name: ResourceName) {
@@ -363,7 +368,7 @@ impl<S: RecordStore> Shared<S> {
         let now = runtime.now();
         if now >= first.deadline {
             let expired = Error::unavailable("the request timed out before it was sent");
-            return vec![first.refuse(expired.with_engine(S::NAME))];
+            return vec![first.refuse(expired.with_engine(self.locks.properties.name))];
         }
 
         let in_time = requests
@@ -391,7 +396,7 @@ impl<S: RecordStore> Shared<S> {
 
         let Some(replies) = replies else {
             self.probe_connection(first.resource.clone());
-            let timed_out = Error::unanswered().with_engine(S::NAME);
+            let timed_out = Error::unanswered().with_engine(self.locks.properties.name);
             return requests
                 .iter()
                 .map(|request| request.refuse(timed_out.clone()))
@@ -505,7 +510,7 @@ impl<S: RecordStore> Shared<S> {
     }
 }
 
-impl<S: RecordStore> Shared<S> {
+impl Shared {
     /// Closes the connection unless it responds soon. One timeout is not enough to close it: other
     /// locks use it too, and the request may only have had too little time.
     fn probe_connection(self: &Arc<Self>, name: ResourceName) {
@@ -539,16 +544,16 @@ impl<S: RecordStore> Shared<S> {
     }
 }
 
-impl<S: RecordStore> Drop for RecordEngine<S> {
+impl Drop for RecordEngine {
     fn drop(&mut self) {
         self.shared.locks.store.close();
     }
 }
 
-impl<S: RecordStore> fmt::Debug for RecordEngine<S> {
+impl fmt::Debug for RecordEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RecordEngine")
-            .field("store", &S::NAME)
+            .field("store", &self.shared.locks.properties.name)
             .finish_non_exhaustive()
     }
 }
@@ -564,6 +569,6 @@ fn is_grant(reply: &Reply) -> bool {
     )
 }
 
-fn closed_error<S: RecordStore>() -> Error {
-    Error::unavailable("the connection was closed").with_engine(S::NAME)
+fn closed_error(engine: &'static str) -> Error {
+    Error::unavailable("the connection was closed").with_engine(engine)
 }

@@ -6,7 +6,7 @@
 use super::locks::Locks;
 use crate::engines::record::claims::CachedRecord;
 use crate::engines::record::pacing::MAX_OLD_BACKOFF_DELAY;
-use crate::engines::record::store::{EditSupport, RecordStore, Stored, Write};
+use crate::engines::record::store::{EditSupport, Stored, Write};
 use crate::error::Error;
 use leasehold_core::table::{Edit, EditState, Record};
 use leasehold_core::{Instant, ResourceName};
@@ -20,7 +20,7 @@ const MAX_PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between two reads of a paused record.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-impl<S: RecordStore> Locks<S> {
+impl Locks {
     /// Stops the edits of an open record until its next swap. Returns the record to swap.
     pub(super) async fn pause_edits(
         &self,

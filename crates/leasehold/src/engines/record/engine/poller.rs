@@ -18,7 +18,7 @@ use super::locks::Locks;
 use crate::engine::Event;
 use crate::engines::record::claims::CachedRecord;
 use crate::engines::record::store::text;
-use crate::engines::record::store::{Polling, RecordStore, Stored};
+use crate::engines::record::store::{Polling, Stored};
 use crate::runtime::Unpoisoned;
 use futures_util::future::{Either, select};
 use leasehold_core::table::Record;
@@ -139,15 +139,22 @@ impl Poller {
     }
 
     /// Polls until no claim waits.
-    pub(super) async fn run<S: RecordStore>(&self, locks: &Locks<S>) {
+    pub(super) async fn run(&self, locks: &Locks) {
         while self.keep_running() {
             let now = locks.runtime.now();
-            let due = self.take_due(now, S::POLLING, S::MAX_POLL_SIZE);
+            let due = self.take_due(
+                now,
+                locks.properties.polling,
+                locks.properties.max_poll_size,
+            );
             if !due.is_empty() {
                 // Ignore errors: the waiters' own requests report them.
                 let changed = locks
                     .runtime
-                    .timeout_at(now + S::POLLING.max, locks.store.load_changed(&due))
+                    .timeout_at(
+                        now + locks.properties.polling.max,
+                        locks.store.load_changed(&due),
+                    )
                     .await;
                 for (name, stored) in changed.and_then(Result::ok).unwrap_or_default() {
                     let polled = CachedRecord::from_reply(stored, (now, locks.runtime.now()));
@@ -187,7 +194,7 @@ impl Poller {
     }
 
     /// Waits until a poll is due, a waiter is added, or the store reports a change.
-    async fn wait_for_next_poll<S: RecordStore>(&self, locks: &Locks<S>) {
+    async fn wait_for_next_poll(&self, locks: &Locks) {
         let next_due = self.records.locked().values().map(|entry| entry.due).min();
         let count = u32::try_from(self.records.locked().len()).unwrap_or(u32::MAX);
         let earliest = locks.runtime.now() + MAX_PAUSE.min(PAUSE_PER_RECORD * count);
@@ -208,12 +215,7 @@ impl Poller {
         }
     }
 
-    fn on_change<S: RecordStore>(
-        &self,
-        locks: &Locks<S>,
-        name: &ResourceName,
-        polled: &CachedRecord,
-    ) {
+    fn on_change(&self, locks: &Locks, name: &ResourceName, polled: &CachedRecord) {
         let Ok(record) = text::read(&polled.stored) else {
             return;
         };
@@ -222,7 +224,7 @@ impl Poller {
             name,
             &polled.stored,
             &record,
-            S::POLLING,
+            locks.properties.polling,
             locks.runtime.now(),
         ) {
             if record.holds.iter().any(|hold| hold.claim == claim) {

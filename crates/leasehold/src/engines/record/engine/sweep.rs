@@ -10,7 +10,7 @@
 use super::locks::Locks;
 use super::sweep_pace::{MIN_CHUNK_SIZE, Pace};
 use crate::engines::record::store::text;
-use crate::engines::record::store::{PageRequest, RecordStore, Stored, Write};
+use crate::engines::record::store::{PageRequest, Stored, Write};
 use crate::error::Error;
 use crate::runtime::{Runtime, Unpoisoned};
 use futures_util::future::join_all;
@@ -85,8 +85,8 @@ struct SweptPage {
 
 impl Sweeper {
     /// Sweeps if a sweep is due, after a successful request for `name`.
-    pub(super) async fn run<S: RecordStore>(&self, locks: &Locks<S>, name: &ResourceName) {
-        let Some(interval) = S::SWEEP_INTERVAL else {
+    pub(super) async fn run(&self, locks: &Locks, name: &ResourceName) {
+        let Some(interval) = locks.properties.sweep_interval else {
             return;
         };
         let runtime = &locks.runtime;
@@ -175,9 +175,9 @@ impl Sweeper {
         Some(schedule)
     }
 
-    async fn sweep_page<S: RecordStore>(
+    async fn sweep_page(
         &self,
-        locks: &Locks<S>,
+        locks: &Locks,
         after: &str,
         sizes: &mut Sizes,
     ) -> Result<SweptPage, Error> {
@@ -209,9 +209,9 @@ impl Sweeper {
     }
 
     /// Removes the records that have been free for long enough, and returns their number.
-    async fn remove_old<S: RecordStore>(
+    async fn remove_old(
         &self,
-        locks: &Locks<S>,
+        locks: &Locks,
         records: &[(String, Stored)],
         pace: &mut Pace,
     ) -> Result<usize, Error> {
@@ -257,11 +257,7 @@ impl Schedule {
 
 /// Empties the records whose claims have all expired, so that a later pass removes them. Returns
 /// their number. Each lock with a cooldown leaves such a record, so there may be many.
-async fn empty_expired<S: RecordStore>(
-    locks: &Locks<S>,
-    records: &[(String, Stored)],
-    pace: &mut Pace,
-) -> usize {
+async fn empty_expired(locks: &Locks, records: &[(String, Stored)], pace: &mut Pace) -> usize {
     let expired: Vec<_> = records
         .iter()
         .filter(|(_, stored)| has_expired(stored))
@@ -300,10 +296,7 @@ fn has_expired(stored: &Stored) -> bool {
 }
 
 /// Removes the record of a free lock at once; see [`Engine::discard`](crate::engine::Engine::discard).
-pub(super) async fn discard<S: RecordStore>(
-    locks: &Locks<S>,
-    name: &ResourceName,
-) -> Result<(), Error> {
+pub(super) async fn discard(locks: &Locks, name: &ResourceName) -> Result<(), Error> {
     let stored = locks.store.load(name).await?;
     if stored.version == 0 || !stored.text.is_empty() {
         return Ok(());

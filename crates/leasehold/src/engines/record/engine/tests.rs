@@ -3,9 +3,12 @@
 use super::RecordEngine;
 use crate::engine::{ClientInfo, Context, Engine, Event, EventSender, Operation, Reply, Request};
 use crate::engines::record::claims::Claims;
-use crate::engines::record::store::{Change, Page, PageRequest, RecordStore, Stored, Write};
+use crate::engines::record::store::{
+    Change, Page, PageRequest, RecordStore, StoreProperties, Stored, Write,
+};
 use crate::error::Error;
 use crate::runtime::{Runtime, Unpoisoned};
+use async_trait::async_trait;
 use leasehold_core::{
     ClaimId, ClaimOptions, ClaimReply, LeaseTerms, ReleaseMode, ReqNo, ResourceName,
 };
@@ -39,8 +42,11 @@ impl OneRecord {
     }
 }
 
+#[async_trait]
 impl RecordStore for OneRecord {
-    const NAME: &'static str = "test";
+    fn properties(&self) -> StoreProperties {
+        StoreProperties::new("test")
+    }
 
     fn limits_writes(&self) -> bool {
         true

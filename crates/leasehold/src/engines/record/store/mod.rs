@@ -10,6 +10,7 @@
 mod edit_support;
 mod notification;
 mod page;
+mod properties;
 mod queue_limit;
 mod rejections;
 mod stored;
@@ -20,6 +21,7 @@ pub(crate) mod text;
 pub(crate) use edit_support::EditSupport;
 pub(crate) use notification::Notification;
 pub(crate) use page::{Page, PageRequest};
+pub(crate) use properties::{Polling, StoreProperties};
 pub(crate) use queue_limit::QueueLimit;
 pub(crate) use rejections::Rejections;
 pub(crate) use stored::{Stored, TIME_ZERO};
@@ -27,75 +29,20 @@ pub(crate) use stored::{Stored, TIME_ZERO};
 use crate::engine::changes::NextChange;
 use crate::engine::{Reply, Request};
 use crate::error::Error;
+use async_trait::async_trait;
 use leasehold_core::hand_off::HandOff;
 use leasehold_core::table::Edit;
-use leasehold_core::{HoldPolicy, Instant, ResourceName};
+use leasehold_core::{Instant, ResourceName};
 use std::time::Duration;
 
 /// A store of records. A record is the state of one lock as text, and is empty if the lock is free.
+///
+/// The engine uses a store as a trait object, so that it is compiled only once. A round trip hides
+/// the cost of a boxed future.
+#[async_trait]
 pub(crate) trait RecordStore: Send + Sync + 'static {
-    /// The engine's name, for errors.
-    const NAME: &'static str;
-
-    /// The likely cause if the store keeps rejecting a write although no other client has written.
-    const REJECTION_CAUSE: &'static str =
-        "a trigger or a proxy may discard writes, or reads may come from a cache or a replica";
-
-    /// How often a client scans for unused records to remove. `None` if it need not do so.
-    const SWEEP_INTERVAL: Option<Duration> = Some(Duration::from_secs(1));
-
-    /// True if the store can keep the [access record](leasehold_core::access) of a fallback: it
-    /// returns its own time with each record, and keeps a record until it is removed.
-    const CAN_ARBITRATE_FALLBACK: bool = false;
-
-    /// [`create`](RecordStore::create) replaces this marker with a value that changes when the
-    /// server fails over, and so may have lost writes. Empty if the store cannot detect that.
-    const TIMELINE_MARKER: &'static str = "";
-
-    /// The maximum TTL of a waiter that appends its heartbeats with
-    /// [`create`](RecordStore::create). Zero if the store cannot append.
-    const MAX_APPEND_TTL: Duration = Duration::MAX;
-
-    /// True if an appended request may expire after its TTL, even though the record remains.
-    const APPENDS_EXPIRE: bool = false;
-
-    /// True if the response to a failed swap has the current record, and waiters append their
-    /// requests. Hand-offs then take fewer round trips.
-    const HAS_CHEAP_CONFLICTS: bool = false;
-
-    /// True if an edit costs the server so much more than a swap that only a lock with several
-    /// claims is worth it.
-    const HAS_COSTLY_EDITS: bool = false;
-
-    /// True if the store implements [`hand_off`](RecordStore::hand_off).
-    const HANDS_OFF_MUTEXES: bool = false;
-
-    /// True if tokens increase across all locks, and not only from grant to grant of one lock.
-    const ONE_TOKEN_ORDER: bool = true;
-
-    /// True if claims that are blocked by a client of another engine wait in that engine's queue,
-    /// the *foreign queue*: see [`RecordStore::send_to_foreign_queue`].
-    const HAS_FOREIGN_QUEUE: bool = false;
-
-    /// True if the store never deletes the record of a free lock: see
-    /// [`Capabilities::keeps_free_locks`](crate::engine::Capabilities::keeps_free_locks).
-    const KEEPS_FREE_LOCKS: bool = false;
-
-    /// See [`crate::engine::Capabilities::max_heartbeat_interval`].
-    const MAX_HEARTBEAT_INTERVAL: Duration = HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL;
-
-    /// How often waiters poll for their grants, if the store does not notify them.
-    const POLLING: Polling = Polling {
-        base: Duration::from_millis(10),
-        max: Duration::from_millis(500),
-        backoff: false,
-    };
-
-    /// The maximum number of records in one poll. The other records that are due are polled next.
-    const MAX_POLL_SIZE: usize = usize::MAX;
-
-    /// How many waiters may queue for one lock. Each adds writes that compete with the renewals.
-    const QUEUE_LIMIT: QueueLimit = QueueLimit::DATABASE;
+    /// Returns what is the same for every store of this kind.
+    fn properties(&self) -> StoreProperties;
 
     /// Returns the record with the probable ends of its leases, for display. Only a store whose
     /// clients know just an upper bound on each end needs this.
@@ -104,8 +51,8 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     }
 
     /// Completes when [`RecordStore::load_changed`] has a new result, if the store can detect that.
-    fn wait_for_push(&self) -> impl Future<Output = ()> + Send {
-        std::future::pending()
+    async fn wait_for_push(&self) {
+        std::future::pending().await
     }
 
     /// See [`Engine::transaction_check`](crate::engine::Engine::transaction_check).
@@ -114,8 +61,8 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     }
 
     /// See [`Engine::location`](crate::engine::Engine::location).
-    fn location(&self) -> impl Future<Output = Result<String, Error>> + Send {
-        std::future::ready(Ok(Self::NAME.to_owned()))
+    async fn location(&self) -> Result<String, Error> {
+        Ok(self.properties().name.to_owned())
     }
 
     /// See [`Engine::warnings`](crate::engine::Engine::warnings).
@@ -148,20 +95,11 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     ///
     /// An empty `text` leaves a free lock free. It serves as a read that is ordered after all
     /// writes that the store has already received.
-    fn create(
-        &self,
-        name: &ResourceName,
-        text: &str,
-        entry: &str,
-    ) -> impl Future<Output = Result<Write, Error>> + Send;
+    async fn create(&self, name: &ResourceName, text: &str, entry: &str) -> Result<Write, Error>;
 
     /// Writes a new text if the record still has the version that was read. A missing record is a
     /// conflict: another client may have held the lock since it was deleted.
-    fn swap(
-        &self,
-        name: &ResourceName,
-        change: Change<'_>,
-    ) -> impl Future<Output = Result<Write, Error>> + Send;
+    async fn swap(&self, name: &ResourceName, change: Change<'_>) -> Result<Write, Error>;
 
     /// Which edits the store executes.
     fn edit_support(&self) -> EditSupport {
@@ -173,93 +111,74 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
     /// which it may do with any.
     ///
     /// `None` if nothing was sent, because no connection was free for it within `max_delay`.
-    fn edit(
+    async fn edit(
         &self,
         _: &ResourceName,
         _: &Edit,
         _max_delay: Duration,
-    ) -> impl Future<Output = Result<Option<Write>, Error>> + Send {
-        async { Ok(None) }
+    ) -> Result<Option<Write>, Error> {
+        Ok(None)
     }
 
     /// Does what [`HandOff::apply`] does, and notifies the claims that its result names. Returns
     /// [`Write::Conflict`] if the store has rejected it.
     ///
     /// `None` if nothing was sent, because no connection was free.
-    fn hand_off(
-        &self,
-        _: &ResourceName,
-        _: HandOff,
-    ) -> impl Future<Output = Result<Option<Write>, Error>> + Send {
-        async { Ok(None) }
+    async fn hand_off(&self, _: &ResourceName, _: HandOff) -> Result<Option<Write>, Error> {
+        Ok(None)
     }
 
     /// Sends a claim or a release to the foreign queue, where the claim waits for its turn. `None`
     /// if the request continues to the record: it is the claim's turn, or it is not queued there.
-    fn send_to_foreign_queue(
-        &self,
-        _: &Request,
-    ) -> impl Future<Output = Result<Option<Reply>, Error>> + Send {
-        async { Ok(None) }
+    async fn send_to_foreign_queue(&self, _: &Request) -> Result<Option<Reply>, Error> {
+        Ok(None)
     }
 
     /// Reads the record for a request, in a state that is as durable as the request requires.
-    fn load_durable(
-        &self,
-        request: &Request,
-    ) -> impl Future<Output = Result<Stored, Error>> + Send {
-        self.load(&request.resource)
+    async fn load_durable(&self, request: &Request) -> Result<Stored, Error> {
+        self.load(&request.resource).await
     }
 
-    fn load(&self, name: &ResourceName) -> impl Future<Output = Result<Stored, Error>> + Send;
+    async fn load(&self, name: &ResourceName) -> Result<Stored, Error>;
 
     /// Subscribes to the next change of a record, whichever client makes it.
-    fn subscribe(
-        &self,
-        _: &ResourceName,
-    ) -> impl Future<Output = Result<NextChange, Error>> + Send {
-        async {
-            Err(Error::unsupported(
-                "this store does not notify its clients of changes",
-            ))
-        }
+    async fn subscribe(&self, _: &ResourceName) -> Result<NextChange, Error> {
+        Err(Error::unsupported(
+            "this store does not notify its clients of changes",
+        ))
     }
 
     /// Reads the next page of records, which may include free ones.
-    fn list(&self, request: PageRequest<'_>) -> impl Future<Output = Result<Page, Error>> + Send;
+    async fn list(&self, request: PageRequest<'_>) -> Result<Page, Error>;
 
     /// Reads the records that no longer have the given versions. Used by waiters that poll.
-    fn load_changed(
+    async fn load_changed(
         &self,
         versions: &[(ResourceName, u64)],
-    ) -> impl Future<Output = Result<Vec<(ResourceName, Stored)>, Error>> + Send {
-        async move {
-            let mut changed = Vec::new();
-            for (name, version) in versions {
-                let stored = self.load(name).await?;
-                if stored.version != *version {
-                    changed.push((name.clone(), stored));
-                }
+    ) -> Result<Vec<(ResourceName, Stored)>, Error> {
+        let mut changed = Vec::new();
+        for (name, version) in versions {
+            let stored = self.load(name).await?;
+            if stored.version != *version {
+                changed.push((name.clone(), stored));
             }
-
-            Ok(changed)
         }
+
+        Ok(changed)
     }
 
     /// Removes the free records that still have the given versions. Does nothing in a store that
-    /// keeps no record of a free lock. A store without [sweeps](RecordStore::SWEEP_INTERVAL) may
+    /// keeps no record of a free lock. A store without [sweeps](StoreProperties::sweep_interval) may
     /// ignore the versions.
-    fn remove(&self, _records: &[(&str, u64)]) -> impl Future<Output = Result<(), Error>> + Send {
-        async { Ok(()) }
+    async fn remove(&self, _records: &[(&str, u64)]) -> Result<(), Error> {
+        Ok(())
     }
 
     /// Called when a request has timed out: the connection may be dead.
     fn on_timeout(&self, name: &ResourceName);
 
     /// Frees what the store keeps for this client only. Called before [`RecordStore::close`].
-    fn clean_up(&self) -> impl Future<Output = ()> + Send {
-        async {}
-    }
+    async fn clean_up(&self) {}
 
     fn close(&self);
 }
@@ -274,17 +193,6 @@ pub(crate) trait Scheduler: Sync {
 
     /// Replaces each connection that does not respond soon.
     fn check_connections(&self);
-}
-
-/// How often waiters poll a record.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Polling {
-    /// The interval of the first waiter in the queue. That of the n-th is n times as long.
-    pub(crate) base: Duration,
-    /// The maximum interval.
-    pub(crate) max: Duration,
-    /// True if each poll that finds no change doubles the interval.
-    pub(crate) backoff: bool,
 }
 
 /// The result of a write.

@@ -23,7 +23,7 @@ pub(crate) struct Rejections {
 }
 
 impl Rejections {
-    /// See [`RecordStore::REJECTION_CAUSE`](super::RecordStore::REJECTION_CAUSE).
+    /// See [`StoreProperties::rejection_cause`](super::StoreProperties::rejection_cause).
     pub(crate) fn new(likely_cause: &'static str) -> Rejections {
         Rejections {
             likely_cause,

@@ -17,11 +17,13 @@ use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
 use crate::engines::record::store::text;
 use crate::engines::record::store::{
-    Change, EditSupport, Notification, Page, PageRequest, RecordStore, Stored, Write,
+    Change, EditSupport, Notification, Page, PageRequest, RecordStore, StoreProperties, Stored,
+    Write,
 };
 use crate::engines::redis::transport::connection::Connection;
 use crate::engines::redis::transport::node::IO_TIMEOUT;
 use crate::error::Error;
+use async_trait::async_trait;
 use leasehold_core::table::{Edit, Record, Tokens};
 use leasehold_core::{
     Blocker, ClaimId, ClaimOptions, ClaimReply, Durability, Grant, Instant, PermitRequest,
@@ -404,10 +406,15 @@ fn closed_error() -> Error {
     Error::unavailable("the engine is closed")
 }
 
+#[async_trait]
 impl RecordStore for RedisRecords {
-    const NAME: &'static str = super::NAME;
-    const SWEEP_INTERVAL: Option<Duration> = None;
-    const HAS_FOREIGN_QUEUE: bool = true;
+    fn properties(&self) -> StoreProperties {
+        StoreProperties {
+            sweep_interval: None,
+            has_foreign_queue: true,
+            ..StoreProperties::new(super::NAME)
+        }
+    }
 
     fn notifies(&self) -> bool {
         self.0
