@@ -4,7 +4,7 @@
     allow(
         dead_code,
         unused_imports,
-        reason = "`bench`, `verify` and job control are left out"
+        reason = "`bench`, `demo`, `verify` and job control are left out"
     )
 )]
 
@@ -39,8 +39,12 @@ fn main() -> ExitCode {
     {
         return keeper::standby::main(&argv[2..]);
     }
-    if let Some(code) = commands::bench::run_hidden(&argv) {
-        return code;
+    #[cfg(unix)]
+    if argv
+        .get(1)
+        .is_some_and(|arg| arg == stress::sale::buyer::SUBCOMMAND)
+    {
+        return stress::sale::buyer::main(&argv[2..]);
     }
     if let Some(code) = commands::verify::run_hidden(&argv) {
         return code;

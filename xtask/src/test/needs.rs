@@ -49,7 +49,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         | "record" | "redis/list" | "redis_model" | "redlock" | "redlock_quarantine"
         | "redlock_speed" | "scripts" | "sentinel" | "serve" | "edits" | "url_file" => &[&[Redis]],
         "registry" | "script_replies" | "agent_tickets" | "compatibility" | "metrics_file"
-        | "run" => &[&[Redis]],
+        | "demo" | "run" => &[&[Redis]],
         "common_mistakes" | "host_limits" => &[&[Redis, UserNamespaces]],
         "entrypoint" => &[&[UserNamespaces, Python]],
         "time_namespaces" => &[&[UserNamespaces]],

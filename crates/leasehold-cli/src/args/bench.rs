@@ -1,8 +1,8 @@
 //! The options of `leasehold bench`.
 
+use super::options::Protocol;
 use super::{StoreArgs, parse_duration};
-use clap::{Args, ValueEnum};
-use serde::{Deserialize, Serialize};
+use clap::Args;
 use std::time::Duration;
 
 /// `leasehold bench`
@@ -48,6 +48,13 @@ pub struct LoadArgs {
     pub seconds: Duration,
 }
 
+impl LoadArgs {
+    /// Returns how many of the clients get a task.
+    pub fn busy_clients(&self) -> u32 {
+        self.clients.min(self.tasks)
+    }
+}
+
 /// The options of a sale: its stock, its buyers, and the faults during the sale.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Verifying")]
@@ -72,31 +79,6 @@ pub struct SaleArgs {
     pub protocol: Protocol,
 }
 
-/// A way to lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Protocol {
-    /// This library
-    Leasehold,
-    /// SETNX, then DEL: no expiry
-    Setnx,
-    /// SETNX, then PEXPIRE; released by DEL, even if another client holds the lock by then
-    SetnxExpire,
-    /// SET NX PX; a release deletes only the client's own key; no token
-    SetNxEx,
-    /// SET NX PX on a majority of several servers, as published; no token, and a server that has
-    /// lost its data votes again at once
-    Redlock,
-}
-
-impl Protocol {
-    /// Returns the protocol's name on the command line.
-    pub fn name(self) -> String {
-        self.to_possible_value()
-            .map_or(String::new(), |value| value.get_name().into())
-    }
-}
-
 const BENCH_HELP: &str = "\
 Without --verify, three measurements, each with its own names: uncontended (cycles per second, acquire and release latency), contended (hand-offs per second, wait time, and \
 Jain's fairness index: 1 if every task got the lock equally often), and the hand-off latency between two clients \
@@ -105,7 +87,7 @@ Jain's fairness index: 1 if every task got the lock equally often), and the hand
 With --verify, N processes of M buyers each sell a stock of K items under one lock: a buyer acquires the lock, \
 reads the number of items left, waits 2 ms, sells the item with that number, and writes back that number minus one. Some processes are killed while one of \
 their buyers holds the lock; one is paused between its last check of the lock and its sale, until the lock has expired and others have sold. With Leasehold the stock compares the lock's \
-fencing token in the same step as the sale and refuses an older one (\"fenced\"); a second run without that check is shown for comparison, and does not affect the exit code. The other protocols have no token; they need a \
+fencing token in the same step as the sale and refuses an older one (\"fenced\"); a second run without that check is shown for comparison, and does not affect the exit code. The other locks have no token; they need a \
 redis:// URL, and redlock a redlock:// URL. A run ends at the first item that is sold twice. The sale is a demonstration: to test your store and its failover, use `leasehold verify`.
 
 What it does to the store: it acquires and releases locks as fast as it can, so other users of the \

@@ -2,6 +2,7 @@
 
 mod agent;
 mod bench;
+mod demo;
 mod doctor;
 mod entrypoint;
 pub mod hints;
@@ -16,7 +17,8 @@ mod top;
 mod verify;
 
 pub use agent::Agent;
-pub use bench::{Bench, Protocol, SaleArgs};
+pub use bench::{Bench, SaleArgs};
+pub use demo::Demo;
 pub use doctor::Doctor;
 pub use entrypoint::Entrypoint;
 pub use kinds::{Elect, Resize, Watch};
@@ -49,7 +51,7 @@ The store is named by --url, by the first line of --url-file, or by LEASEHOLD_UR
 is a file of this user on this host. A URL with a password belongs in LEASEHOLD_URL or in a file: \
 every user on the host can read command lines.
 
-Exit codes: 0 done · 1 `doctor` warns, `verify` or `bench --verify` found a fault · 2 `doctor` found a \
+Exit codes: 0 done · 1 `doctor` warns, `verify`, `demo` or `bench --verify` found a fault · 2 `doctor` found a \
 danger, `verify` is inconclusive · 64 bad usage · 69 store unreachable · 70 lease lost · 75 not granted in time · \
 77 permission refused; `run` otherwise exits as its command does (128+N if signal N terminated it, 126 or \
 127 if it cannot be started).";
@@ -88,6 +90,8 @@ pub enum Command {
     Agent(Agent),
     /// Run a container's command, and free its locks as soon as it exits
     Entrypoint(Entrypoint),
+    /// See what a lock and a fence prevent, in a flash sale that needs no server
+    Demo(Demo),
     /// Measure a store, or verify that nothing is sold twice under its locks
     Bench(Bench),
     /// Check a store's guarantees under load, while holders are killed and paused

@@ -1,9 +1,11 @@
-//! Parsed options, as plain types that do not depend on clap.
+//! Parsed options, as plain types for the folders that do not see the command line.
 
 pub use super::times::Wait;
 use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
+use clap::ValueEnum;
 use leasehold::{Durability, Renewal};
+use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -133,6 +135,33 @@ impl WaitOptions {
     /// Returns true if a busy lock is not reported, as with `--quiet --busy-exit`.
     pub fn hides_busy(&self, quiet: bool) -> bool {
         quiet && self.busy_exit.is_some()
+    }
+}
+
+/// A way to lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Protocol {
+    /// This library
+    Leasehold,
+    /// SETNX, then DEL: no expiry
+    Setnx,
+    /// SETNX, then PEXPIRE; released by DEL, even if another client holds the lock by then
+    SetnxExpire,
+    /// SET NX PX; a release deletes only the client's own key; no token
+    SetNxEx,
+    /// SET NX PX on a majority of several servers, as published; no token, and a server that has
+    /// lost its data votes again at once
+    Redlock,
+    /// No lock
+    None,
+}
+
+impl Protocol {
+    /// Returns the protocol's name on the command line.
+    pub fn name(self) -> String {
+        self.to_possible_value()
+            .map_or(String::new(), |value| value.get_name().into())
     }
 }
 

@@ -5,6 +5,8 @@ pub mod agent;
 #[cfg_attr(windows, path = "bench/windows.rs")]
 pub mod bench;
 pub mod completions;
+#[cfg_attr(windows, path = "demo/windows.rs")]
+pub mod demo;
 pub mod doctor;
 pub mod elect;
 #[cfg_attr(not(target_os = "linux"), path = "entrypoint/unsupported.rs")]
@@ -42,6 +44,7 @@ pub fn execute(command: Command) -> Code {
         Command::Serve(args) => serve::serve(args),
         Command::Agent(args) => agent::agent(args),
         Command::Entrypoint(args) => entrypoint::entrypoint(args),
+        Command::Demo(args) => demo::demo(args),
         Command::Bench(args) => bench::bench(args),
         Command::Verify(args) => verify::verify(args),
         Command::Doctor(args) => doctor::doctor(args),

@@ -151,7 +151,12 @@ impl Store {
             ));
         }
 
-        Ok(Store::from_url(format!("sqlite:{}", encode_path(&path))))
+        Ok(Store::from_file(&path))
+    }
+
+    /// Returns the store in the lock file at an absolute path.
+    pub fn from_file(path: &Path) -> Store {
+        Store::from_url(format!("sqlite:{}", encode_path(path)))
     }
 
     fn from_user_url(url: String, quiet: bool) -> Result<Store, Fault> {

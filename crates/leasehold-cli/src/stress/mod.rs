@@ -1,12 +1,16 @@
-//! What `bench` and `verify` share: child processes that can be killed and paused, and progress.
+//! What `bench`, `demo` and `verify` share: child processes, the flash sale, and statistics.
 
 pub mod children;
+pub mod overlap;
 pub mod progress;
+pub mod sale;
+pub mod stats;
 
 use crate::os::signals::{self, ReceivedSignal};
-use crate::output::exit::Code;
+use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
 use std::hash::{BuildHasher, Hasher, RandomState};
+use tokio::task::JoinSet;
 
 /// Returns 64 random bits as text, for lock names that no other run uses.
 pub fn random_hex() -> String {
@@ -25,4 +29,17 @@ pub fn interrupted(signal: ReceivedSignal) -> Fault {
         code: Code::from_received(signal),
         message,
     }
+}
+
+/// Waits for all tasks, and returns their results.
+///
+/// # Errors
+/// The first error of any task.
+pub async fn join_tasks<T: 'static>(mut tasks: JoinSet<Result<T, Fault>>) -> Result<Vec<T>, Fault> {
+    let mut results = Vec::with_capacity(tasks.len());
+    while let Some(joined) = tasks.join_next().await {
+        let to_fault = |error| Fault::new(exit::LOST, format!("a task failed: {error}"));
+        results.push(joined.map_err(to_fault)??);
+    }
+    Ok(results)
 }

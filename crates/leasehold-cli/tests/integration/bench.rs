@@ -132,6 +132,30 @@ fn text_output_has_table_and_verdict() {
     }
 }
 
+#[test]
+fn measures_with_the_smallest_counts() {
+    let dir = TestDir::new();
+
+    for clients in ["2", "64"] {
+        let load = ["--tasks", "1", "--clients", clients, "--seconds", "0.05"];
+        let output = dir.output(&[&["bench", "--json"], &load[..]].concat());
+
+        assert_eq!(code(&output), 0, "{output:?}");
+        assert_eq!(json(&output)["clients"], 1);
+    }
+}
+
+#[test]
+fn sells_with_the_smallest_counts() {
+    let counts = "--processes 1 --buyers 1 --stock 1 --kill 0 --pause 0";
+    let args: Vec<&str> = counts.split(' ').collect();
+
+    let output = TestDir::new().output(&[&["bench", "--verify", "--json"], &args[..]].concat());
+
+    assert_eq!(code(&output), 0, "{output:?}");
+    assert_eq!(json(&output)["runs"][0]["sold"], 1);
+}
+
 /// Without the token check, the paused holder resells items that others have already sold.
 fn check_exact_sale(dir: &TestDir, url: &str) {
     let output = dir.output(&verify_args(url, &[]));
@@ -325,6 +349,7 @@ fn verify_prints_its_verdict_as_text() {
         "20 of 20",
         "sold exactly the stock",
         "OVERSOLD: item ",
+        " of process ",
     ] {
         assert!(text.contains(expected), "{expected} in {text}");
     }

@@ -25,6 +25,7 @@ mod compatibility;
 mod cooldown_outage;
 #[cfg(feature = "_servers")]
 mod databases;
+mod demo;
 mod doctor;
 #[cfg(target_os = "linux")]
 mod entrypoint;

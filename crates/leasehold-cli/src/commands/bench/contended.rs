@@ -1,12 +1,13 @@
 //! Measures the hand-off rate, the waits and the fairness when all tasks share one lock.
 
-use super::measure::{Anomalies, SharedOverlapCheck, join_tasks};
+use super::measure::{Anomalies, SharedOverlapCheck};
 use super::report::Contended;
-use super::stats::{Durations, jain_index, per_second};
 use super::workers::{PhaseSignal, Worker, run_workers};
 use super::{BenchContext, unique_name};
 use crate::os;
 use crate::output::fault::Fault;
+use crate::stress::join_tasks;
+use crate::stress::stats::{Durations, jain_index, per_second};
 use leasehold::Mutex;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -22,7 +23,7 @@ pub async fn measure(
     anomalies: &Arc<Anomalies>,
 ) -> Result<Contended, Fault> {
     let tasks = context.args.load.tasks;
-    let clients = context.args.load.clients;
+    let clients = context.args.load.busy_clients();
     let ttl = context.ttl;
     let name = unique_name(":one");
     let check = SharedOverlapCheck::new(anomalies);

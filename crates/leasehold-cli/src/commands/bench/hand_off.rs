@@ -5,11 +5,11 @@
 
 use super::measure::{Anomalies, SharedOverlapCheck};
 use super::report::HandOff;
-use super::stats::Durations;
 use super::workers::{PhaseSignal, Worker, run_workers};
 use super::{BenchContext, unique_name};
 use crate::os;
 use crate::output::fault::Fault;
+use crate::stress::stats::Durations;
 use leasehold::{Client, Instant, Mutex};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex as StdMutex, PoisonError};

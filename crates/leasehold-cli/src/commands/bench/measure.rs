@@ -1,18 +1,16 @@
 //! `leasehold bench`: a store's throughput, latencies and hand-offs, through the public API.
 
-use super::overlap::OverlapCheck;
 use super::report::MeasureReport;
 use super::{BenchContext, contended, hand_off, uncontended, unique_name};
 use crate::os;
-use crate::output::exit;
 use crate::output::fault::Fault;
 use crate::output::view::millis;
 use crate::store::Store;
+use crate::stress::overlap::OverlapCheck;
 use leasehold::Guard;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::task::JoinSet;
 
 /// The TTL without `--ttl`.
 pub const DEFAULT_TTL: Duration = Duration::from_secs(10);
@@ -42,7 +40,7 @@ pub async fn measure(context: BenchContext<'_>) -> Result<MeasureReport, Fault> 
     Ok(MeasureReport {
         store: format!("{store:?}"),
         tasks: args.load.tasks,
-        clients: args.load.clients,
+        clients: args.load.busy_clients(),
         ttl_ms: millis(ttl),
         uncontended,
         contended,
@@ -123,17 +121,4 @@ impl SharedOverlapCheck {
     fn lock(&self) -> MutexGuard<'_, OverlapCheck> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// Waits for all tasks, and returns their results.
-///
-/// # Errors
-/// The first error of any task.
-pub async fn join_tasks<T: 'static>(mut tasks: JoinSet<Result<T, Fault>>) -> Result<Vec<T>, Fault> {
-    let mut results = Vec::with_capacity(tasks.len());
-    while let Some(joined) = tasks.join_next().await {
-        let to_fault = |error| Fault::new(exit::LOST, format!("a task failed: {error}"));
-        results.push(joined.map_err(to_fault)??);
-    }
-    Ok(results)
 }

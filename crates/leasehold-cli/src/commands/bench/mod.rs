@@ -1,17 +1,9 @@
 //! `leasehold bench`: measures a store, or verifies its guarantees while holders fail.
 
-mod buyer;
 mod contended;
-mod faults;
 mod hand_off;
 mod measure;
-mod messages;
-mod overlap;
-mod protocols;
 mod report;
-mod sale;
-mod shop;
-mod stats;
 mod uncontended;
 mod verify;
 mod workers;
@@ -23,7 +15,7 @@ use crate::output::fault::{Fault, os_fault};
 use crate::output::stdout::print_as;
 use crate::store::Store;
 use crate::store::client::block_on;
-use crate::stress::{interrupted, random_hex};
+use crate::stress::{interrupted, random_hex, sale};
 use leasehold::HoldPolicy;
 use std::time::Duration;
 
@@ -39,7 +31,7 @@ pub fn bench(args: Bench) -> Result<Code, Fault> {
     }
 
     let ttl = args.ttl.unwrap_or(if args.verify {
-        verify::DEFAULT_TTL
+        sale::DEFAULT_TTL
     } else {
         measure::DEFAULT_TTL
     });
@@ -78,11 +70,6 @@ struct BenchContext<'a> {
     /// The signals that abort it.
     signals: &'a Signals,
     ttl: Duration,
-}
-
-/// Runs the hidden subcommand of `bench`, if `argv` names it.
-pub fn run_hidden(argv: &[std::ffi::OsString]) -> Option<std::process::ExitCode> {
-    (argv.get(1)? == buyer::SUBCOMMAND).then(|| buyer::main(&argv[2..]))
 }
 
 /// Returns a lock name that no other run uses.

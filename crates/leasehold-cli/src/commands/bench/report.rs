@@ -1,12 +1,10 @@
 //! The reports of the benchmark, as text and as JSON.
 
-use super::shop::DoubleSale;
-use super::stats::{Percentiles, format_duration};
-use crate::args::Protocol;
 use crate::output::view::table;
+use crate::stress::sale::SaleReport;
+use crate::stress::stats::{Percentiles, format_duration};
 use leasehold::diagnose::text;
 use serde::Serialize;
-use std::fmt;
 use std::time::Duration;
 
 /// The results of a measurement, in the stable format of `--json`.
@@ -107,26 +105,6 @@ impl MeasureReport {
     }
 }
 
-/// The lock protocol and the token check of a sale.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct SaleMode {
-    /// The lock protocol.
-    pub protocol: Protocol,
-    /// True if the shop checks fencing tokens.
-    pub token_check: bool,
-}
-
-impl fmt::Display for SaleMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let check = match (self.protocol, self.token_check) {
-            (Protocol::Leasehold, true) => ", tokens checked",
-            (Protocol::Leasehold, false) => ", tokens not checked",
-            _ => "",
-        };
-        write!(f, "{}{check}", self.protocol.name())
-    }
-}
-
 /// The results of a verification, in the stable format of `--json`.
 #[derive(Clone, Debug, Serialize)]
 pub struct VerifyReport {
@@ -140,74 +118,6 @@ pub struct VerifyReport {
     pub ok: bool,
 }
 
-/// The result of one sale.
-#[derive(Clone, Debug, Serialize)]
-pub struct SaleReport {
-    /// The lock protocol and the token check.
-    #[serde(flatten)]
-    pub mode: SaleMode,
-    /// The number of sales.
-    pub sold: u64,
-    /// The number of sales of an item that was already sold.
-    pub oversold: u64,
-    /// The first such item.
-    pub first_oversold: Option<DoubleSale>,
-    /// How often a hold started while another holder still believed that it held the lock.
-    pub overlaps: u64,
-    /// How often a token was not greater than all earlier ones; `None` if there are no tokens.
-    pub tokens_out_of_order: Option<u64>,
-    /// How often a stale token was rejected; `None` if tokens are not checked.
-    pub fenced: Option<u64>,
-    /// How many processes were killed.
-    pub killed: u32,
-    /// How many processes were paused and resumed.
-    pub paused: u32,
-    /// True if no buyer made progress.
-    pub stuck: bool,
-    /// The time from the opening of the shop to the end of the sale.
-    pub elapsed_ms: u64,
-    /// Sales per second.
-    pub sales_per_s: f64,
-    /// The time from the request for the lock to its grant.
-    pub wait_us: Percentiles,
-    /// True if exactly the stock was sold, no holds overlapped, and all tokens increased.
-    pub ok: bool,
-}
-
-impl SaleReport {
-    fn verdict(&self) -> String {
-        match &self.first_oversold {
-            Some(DoubleSale {
-                item,
-                buyers: [first, second],
-            }) => {
-                format!("OVERSOLD: item {item} to {first} and {second}")
-            }
-            None if self.stuck => "STUCK: nobody got the lock any more".into(),
-            None if self.ok => "sold exactly the stock".into(),
-            None => "VIOLATED".into(),
-        }
-    }
-
-    fn rows(&self, stock: u64) -> Vec<(&'static str, String)> {
-        let count = |count: Option<u64>| count.map_or("-".into(), |count| count.to_string());
-        vec![
-            ("", self.mode.to_string()),
-            ("sold", format!("{} of {stock}", self.sold)),
-            ("oversold", self.oversold.to_string()),
-            ("overlaps", self.overlaps.to_string()),
-            ("tokens out of order", count(self.tokens_out_of_order)),
-            ("fenced", count(self.fenced)),
-            ("holders killed", self.killed.to_string()),
-            ("holders paused", self.paused.to_string()),
-            ("sales per second", format!("{:.1}", self.sales_per_s)),
-            ("wait p50", format_duration(self.wait_us.p50)),
-            ("wait p99", format_duration(self.wait_us.p99)),
-            ("", self.verdict()),
-        ]
-    }
-}
-
 impl VerifyReport {
     /// Formats the results as human-readable text.
     pub fn to_text(&self) -> String {
@@ -216,7 +126,7 @@ impl VerifyReport {
             .runs
             .get(1)
             .into_iter()
-            .flat_map(|run| run.rows(self.stock));
+            .flat_map(|run| sale_rows(run, self.stock));
         let row = |(label, first): (&str, String)| {
             [
                 label.into(),
@@ -227,7 +137,10 @@ impl VerifyReport {
                     .unwrap_or_default(),
             ]
         };
-        let rows: Vec<_> = self.runs[0].rows(self.stock).into_iter().map(row).collect();
+        let rows: Vec<_> = sale_rows(&self.runs[0], self.stock)
+            .into_iter()
+            .map(row)
+            .collect();
 
         let note = match self.runs.get(1) {
             Some(run) if run.oversold > 0 => {
@@ -247,5 +160,32 @@ impl VerifyReport {
             "{store}, {processes} processes of {buyers} buyers, ttl {ttl}\n\n{}{note}",
             table(&rows)
         )
+    }
+}
+
+fn sale_rows(run: &SaleReport, stock: u64) -> Vec<(&'static str, String)> {
+    let count = |count: Option<u64>| count.map_or("-".into(), |count| count.to_string());
+    vec![
+        ("", run.mode.to_string()),
+        ("sold", format!("{} of {stock}", run.sold)),
+        ("oversold", run.oversold.to_string()),
+        ("overlaps", run.overlaps.to_string()),
+        ("tokens out of order", count(run.tokens_out_of_order)),
+        ("fenced", count(run.fenced)),
+        ("holders killed", run.killed.to_string()),
+        ("holders paused", run.paused.to_string()),
+        ("sales per second", format!("{:.1}", run.sales_per_s)),
+        ("wait p50", format_duration(run.wait_us.p50)),
+        ("wait p99", format_duration(run.wait_us.p99)),
+        ("", verdict(run)),
+    ]
+}
+
+fn verdict(run: &SaleReport) -> String {
+    match &run.first_oversold {
+        Some(sale) => format!("OVERSOLD: {sale}"),
+        None if run.stuck => "STUCK: nobody got the lock any more".into(),
+        None if run.ok => "sold exactly the stock".into(),
+        None => "VIOLATED".into(),
     }
 }

@@ -1,12 +1,13 @@
 //! Measures an uncontended cycle: every task has its own lock.
 
-use super::measure::{Anomalies, join_tasks};
+use super::measure::Anomalies;
 use super::report::Uncontended;
-use super::stats::{Durations, per_second};
 use super::workers::{PhaseSignal, Worker, run_workers};
 use super::{BenchContext, unique_name};
 use crate::os;
 use crate::output::fault::Fault;
+use crate::stress::join_tasks;
+use crate::stress::stats::{Durations, per_second};
 use leasehold::{Mutex, Released};
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -22,7 +23,7 @@ pub async fn measure(
     anomalies: &Arc<Anomalies>,
 ) -> Result<Uncontended, Fault> {
     let tasks = context.args.load.tasks;
-    let clients = context.args.load.clients;
+    let clients = context.args.load.busy_clients();
     let ttl = context.ttl;
     let prefix = unique_name(":own:");
     let anomalies = Arc::clone(anomalies);

@@ -10,8 +10,3 @@ pub fn bench(_: Bench) -> Result<Code, Fault> {
         "bench is not supported on Windows: run it on Linux or macOS",
     ))
 }
-
-/// Returns `None`: `bench` has no hidden subcommand on Windows.
-pub fn run_hidden(_: &[std::ffi::OsString]) -> Option<std::process::ExitCode> {
-    None
-}

@@ -1,11 +1,11 @@
 //! Runs several clients in parallel, each on its own thread and runtime, with one start and end.
 
-use super::measure::join_tasks;
 use super::{BenchContext, interrupted};
 use crate::os;
 use crate::output::fault::Fault;
 use crate::output::{exit, view};
 use crate::store::client::{block_on, disconnect};
+use crate::stress::join_tasks;
 use crate::stress::progress::progress_bar;
 use leasehold::Client;
 use std::sync::Arc;

@@ -1,5 +1,6 @@
 //! The dashboard of `leasehold serve`: in a real browser, and with requests that it must reject.
 
+mod demo;
 mod figures;
 mod incident;
 mod load;

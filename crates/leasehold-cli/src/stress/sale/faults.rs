@@ -1,7 +1,6 @@
 //! The schedule of the faults in a sale: first kills, then pauses, evenly spaced.
 //!
-//! A *sale* is one run of `bench --verify`, in which buyer processes purchase a stock under one
-//! lock. The schedule counts sold items, not time.
+//! The schedule counts sold items, not time.
 
 use super::shop::Buyer;
 use leasehold::Instant;

@@ -1,20 +1,18 @@
 //! One sale: replies to the buyers, injects the faults on schedule, and detects the end.
-//!
-//! This is the parent's side of `bench --verify`. Buyer processes take one lock, and ask the `Shop`
-//! in this process for the stock and for a sale. If the lock fails, an item is sold twice.
 
+use super::SalePlan;
 use super::faults::{FaultPlan, InjectedFault, PausedProcess};
 use super::messages::{BuyerHold, BuyerMessage, ShopMessage, ShopReply};
-use super::overlap::{BelievedHold, check_holds};
 use super::report::{SaleMode, SaleReport};
 use super::shop::{Buyer, Shop};
-use super::stats::{Durations, per_second};
-use crate::args::{Protocol, SaleArgs};
+use crate::args::options::Protocol;
 use crate::os;
 use crate::output::exit;
 use crate::output::fault::Fault;
 use crate::output::view::millis;
 use crate::stress::children::ChildProcesses;
+use crate::stress::overlap::{BelievedHold, check_holds};
+use crate::stress::stats::{Durations, per_second};
 use leasehold::Instant;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -29,10 +27,11 @@ const TICK_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Sale {
     children: ChildProcesses<BuyerMessage>,
     shop: Shop,
-    plan: FaultPlan,
+    faults: FaultPlan,
     mode: SaleMode,
     stock: u64,
     ttl: Duration,
+    ends_when_oversold: bool,
     connected: usize,
     processes: usize,
     holders: HashMap<Buyer, BuyerHold>,
@@ -62,19 +61,19 @@ impl Sale {
     /// Creates a sale to the buyers of `children`. It opens once all processes are connected.
     pub fn new(
         children: ChildProcesses<BuyerMessage>,
-        args: &SaleArgs,
+        plan: &SalePlan<'_>,
         mode: SaleMode,
-        ttl: Duration,
     ) -> Sale {
         Sale {
             children,
-            shop: Shop::new(args.stock, mode.token_check),
-            plan: FaultPlan::new(args.kill, args.pause, args.stock, ttl),
+            shop: Shop::new(plan.stock, mode.token_check),
+            faults: FaultPlan::new(plan.kills, plan.pauses, plan.stock, plan.ttl),
             mode,
-            stock: args.stock,
-            ttl,
+            stock: plan.stock,
+            ttl: plan.ttl,
+            ends_when_oversold: plan.ends_when_oversold,
             connected: 0,
-            processes: args.processes as usize,
+            processes: plan.processes as usize,
             holders: HashMap::new(),
             past_holds: Vec::new(),
             waits: Durations::default(),
@@ -87,9 +86,9 @@ impl Sale {
         }
     }
 
-    /// How many items were sold.
-    pub fn sold(&self) -> u64 {
-        self.shop.sold
+    /// By how many items the stock has fallen.
+    pub fn progress(&self) -> u64 {
+        self.stock - self.shop.stock()
     }
 
     /// When a process was last killed.
@@ -157,12 +156,12 @@ impl Sale {
 
     /// Injects any fault that is due, between the buyer's last check of the lock and its sale.
     fn on_ready(&mut self, buyer: Buyer) {
-        match self.plan.next_fault(self.shop.sold) {
+        match self.faults.next_fault(self.shop.sold) {
             Some(InjectedFault::Kill) => self.kill(buyer.0),
             Some(InjectedFault::Pause) => {
                 self.children.pause(buyer.0);
                 self.paused += 1;
-                self.plan.pause(PausedProcess {
+                self.faults.pause(PausedProcess {
                     buyer,
                     since: os::now(),
                     sold: self.shop.sold,
@@ -218,14 +217,14 @@ impl Sale {
 
     fn resume_paused(&mut self, now: Instant) {
         let max_pause = self.stall_timeout() / 2;
-        while let Some(buyer) = self.plan.next_to_resume(now, self.shop.sold, max_pause) {
+        while let Some(buyer) = self.faults.next_to_resume(now, self.shop.sold, max_pause) {
             self.children.resume(buyer.0);
             self.reply(buyer, ShopReply::Go);
         }
     }
 
     fn outcome(&self) -> Option<SaleOutcome> {
-        if self.shop.oversold > 0 {
+        if self.ends_when_oversold && self.shop.oversold > 0 {
             return Some(SaleOutcome::Oversold);
         }
 

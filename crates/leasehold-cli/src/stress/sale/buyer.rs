@@ -1,17 +1,17 @@
 //! A buyer process. Its buyers acquire, read the stock, wait, sell and release until the sale ends.
 //!
-//! `bench --verify` starts several of these processes. Each buyer is a task that competes for one
-//! lock. The stock is in the parent process, the *shop*, so every read and sale is a message to it.
+//! A sale starts several of these processes. Each buyer is a task that competes for one lock. The
+//! stock is in the parent process, the *shop*, so every read and sale is a message to it.
 
-use super::measure::join_tasks;
 use super::messages::{BuyerHold, BuyerMessage, BuyerSetup, ShopMessage, ShopReply};
-use super::protocols::{BenchHold, BenchLock};
+use super::protocols::{SaleHold, SaleLock};
 use crate::os::{self, json_lines};
 use crate::output::exit;
 use crate::output::fault::{Fault, os_fault};
 use crate::store::Store;
 use crate::store::client::block_on;
 use crate::stress::children::connect_to_parent;
+use crate::stress::join_tasks;
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::net::UnixStream as StdStream;
@@ -79,9 +79,7 @@ async fn run_buyers(
     lines: &mut MessageLines,
     to_parent: &UnboundedSender<BuyerMessage>,
 ) -> Result<(), Fault> {
-    let store = Store::from_url(&setup.url);
-    let ttl = Duration::from_millis(setup.ttl_ms);
-    let lock = BenchLock::open(&store, setup.protocol, &setup.name, ttl).await?;
+    let lock = SaleLock::open(&Store::from_url(&setup.url), setup).await?;
     let _ = to_parent.send(BuyerMessage::Up);
 
     let mut result = Ok(());
@@ -109,7 +107,7 @@ async fn run_buyers(
     result
 }
 
-async fn run_buyer(lock: BenchLock, mut shop: ShopConnection) -> Result<(), Fault> {
+async fn run_buyer(lock: SaleLock, mut shop: ShopConnection) -> Result<(), Fault> {
     loop {
         let requested_at = os::now();
         let hold = lock.acquire().await?;
@@ -152,7 +150,7 @@ impl ShopConnection {
     }
 
     /// Reads the stock, waits, checks the lock one last time, and sells. Returns false if sold out.
-    async fn try_buy(&mut self, entry: BuyerHold, hold: &BenchHold) -> bool {
+    async fn try_buy(&mut self, entry: BuyerHold, hold: &SaleHold) -> bool {
         let buyer = self.buyer;
         self.send(BuyerMessage::Entered { buyer, hold: entry });
         let stock = match self.replies.recv().await {

@@ -1,10 +1,11 @@
 //! The locks that buyers use: Leasehold, and the textbook protocols for comparison.
 //!
-//! The *buyers* are the tasks of `bench --verify`. The textbook protocols are common Redis recipes,
-//! from a plain `SETNX` to Redlock, with their known flaws: they have no renewal and no token.
+//! The textbook protocols are common Redis recipes, from a plain `SETNX` to Redlock, with their
+//! known flaws: they have no renewal and no token.
 
+use super::messages::BuyerSetup;
 use super::shop::FencingProof;
-use crate::args::Protocol;
+use crate::args::options::Protocol;
 use crate::os;
 use crate::output::exit;
 use crate::output::fault::Fault;
@@ -24,28 +25,30 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One lock, with its connection to the store.
 #[derive(Clone, Debug)]
-pub enum BenchLock {
+pub enum SaleLock {
     /// A Leasehold mutex, and its client.
     Leasehold(Client, Mutex),
     /// A lock that follows a textbook protocol.
     Textbook(TextbookLock),
+    /// No lock: every buyer enters at once.
+    None,
 }
 
-impl BenchLock {
-    /// Connects, and returns the lock `name`.
+impl SaleLock {
+    /// Connects, and returns the lock that `setup` names.
     ///
     /// # Errors
     /// A store error, or a usage error if the URL's scheme does not suit a textbook protocol.
-    pub async fn open(
-        store: &Store,
-        protocol: Protocol,
-        name: &str,
-        ttl: Duration,
-    ) -> Result<BenchLock, Fault> {
+    pub async fn open(store: &Store, setup: &BuyerSetup) -> Result<SaleLock, Fault> {
+        let protocol = setup.protocol;
+        let ttl = Duration::from_millis(setup.ttl_ms);
+        if protocol == Protocol::None {
+            return Ok(SaleLock::None);
+        }
         if protocol == Protocol::Leasehold {
-            let client = store.connect(Some("leasehold bench")).await?;
-            let lock = client.mutex(name)?.ttl(ttl);
-            return Ok(BenchLock::Leasehold(client, lock));
+            let client = store.connect(Some(&setup.label)).await?;
+            let lock = client.mutex(&setup.name)?.ttl(ttl);
+            return Ok(SaleLock::Leasehold(client, lock));
         }
 
         let (scheme, servers) = match protocol {
@@ -69,8 +72,8 @@ impl BenchLock {
             connections.push(connect(&url).await.map_err(to_fault)?);
         }
 
-        let key = format!("leasehold:{name}");
-        Ok(BenchLock::Textbook(TextbookLock {
+        let key = format!("leasehold:{}", setup.name);
+        Ok(SaleLock::Textbook(TextbookLock {
             connections,
             protocol,
             key,
@@ -80,7 +83,7 @@ impl BenchLock {
 
     /// Disconnects from the store.
     pub async fn close(self) {
-        if let BenchLock::Leasehold(client, _) = self {
+        if let SaleLock::Leasehold(client, _) = self {
             disconnect(client).await;
         }
     }
@@ -89,50 +92,51 @@ impl BenchLock {
     ///
     /// # Errors
     /// A store error that waiting cannot fix.
-    pub async fn acquire(&self) -> Result<BenchHold, Fault> {
+    pub async fn acquire(&self) -> Result<SaleHold, Fault> {
         match self {
-            BenchLock::Leasehold(_, lock) => Ok(BenchHold::Leasehold(lock.acquire().await?)),
-            BenchLock::Textbook(lock) => {
-                Ok(BenchHold::Textbook(lock.clone(), lock.acquire().await?))
-            }
+            SaleLock::Leasehold(_, lock) => Ok(SaleHold::Leasehold(lock.acquire().await?)),
+            SaleLock::Textbook(lock) => Ok(SaleHold::Textbook(lock.clone(), lock.acquire().await?)),
+            SaleLock::None => Ok(SaleHold::None),
         }
     }
 }
 
 /// An acquired lock.
 #[derive(Debug)]
-pub enum BenchHold {
+pub enum SaleHold {
     /// The guard of a Leasehold mutex.
     Leasehold(Guard),
     /// A textbook lock, and the value that its key was set to.
     Textbook(TextbookLock, String),
+    /// The buyer has entered without a lock.
+    None,
 }
 
-impl BenchHold {
-    /// Returns true if the holder believes that it holds the lock. A textbook holder always does.
+impl SaleHold {
+    /// Returns true if the holder believes that it holds the lock. Only a guard can know better.
     pub fn is_held(&self) -> bool {
         match self {
-            BenchHold::Leasehold(guard) => guard.check(Duration::ZERO).is_ok(),
-            BenchHold::Textbook(..) => true,
+            SaleHold::Leasehold(guard) => guard.check(Duration::ZERO).is_ok(),
+            SaleHold::Textbook(..) | SaleHold::None => true,
         }
     }
 
     /// Returns until when the holder believes that it holds the lock.
     pub fn deadline(&self) -> Instant {
         match self {
-            BenchHold::Leasehold(guard) => guard.deadline(),
-            BenchHold::Textbook(..) => Instant::FAR,
+            SaleHold::Leasehold(guard) => guard.deadline(),
+            SaleHold::Textbook(..) | SaleHold::None => Instant::FAR,
         }
     }
 
     /// Returns the fencing token and the claim id for the shop to check.
     pub fn proof(&self) -> Option<FencingProof> {
         match self {
-            BenchHold::Leasehold(guard) => Some(FencingProof {
+            SaleHold::Leasehold(guard) => Some(FencingProof {
                 token: guard.token().as_u64(),
                 claim: guard.claim().to_string(),
             }),
-            BenchHold::Textbook(..) => None,
+            SaleHold::Textbook(..) | SaleHold::None => None,
         }
     }
 
@@ -142,11 +146,12 @@ impl BenchHold {
     /// A store error, for a textbook lock only. Leasehold retries a release in the background.
     pub async fn release(self) -> Result<(), Fault> {
         match self {
-            BenchHold::Leasehold(guard) => {
+            SaleHold::Leasehold(guard) => {
                 let _ = guard.release().await;
                 Ok(())
             }
-            BenchHold::Textbook(lock, value) => lock.release(&value).await,
+            SaleHold::Textbook(lock, value) => lock.release(&value).await,
+            SaleHold::None => Ok(()),
         }
     }
 }
@@ -175,7 +180,7 @@ pub struct TextbookLock {
 impl TextbookLock {
     async fn acquire(&self) -> Result<String, Fault> {
         loop {
-            let value = super::random_hex();
+            let value = crate::stress::random_hex();
             let started = os::now();
             let mut votes = 0;
             for connection in &self.connections {

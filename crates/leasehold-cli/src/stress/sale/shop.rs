@@ -1,10 +1,11 @@
 //! A stock outside the lock's store, which can check fencing tokens and detects double sales.
 //!
-//! In `bench --verify`, it stands for the resource that a lock protects. Items are numbered from 1.
+//! In a sale, it stands for the resource that a lock protects. Items are numbered from 1.
 //! A buyer reads the stock and then buys the item with that number, so two buyers that hold the
 //! lock at once buy the same item.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
+use std::fmt;
 
 /// A fencing token, and the id of the claim that it was granted to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +43,23 @@ pub struct DoubleSale {
     /// The number of the item.
     pub item: u64,
     /// The two buyers.
-    pub buyers: [String; 2],
+    #[serde(serialize_with = "serialize_buyers")]
+    pub buyers: [Buyer; 2],
+}
+
+impl fmt::Display for DoubleSale {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name =
+            |(process, buyer): Buyer| format!("buyer {} of process {}", buyer + 1, process + 1);
+        let [first, second] = self.buyers.map(name);
+        write!(f, "item {} to {first} and {second}", self.item)
+    }
+}
+
+/// Writes each buyer as `PROCESS.BUYER`, counting from 1.
+fn serialize_buyers<S: Serializer>(buyers: &[Buyer; 2], serializer: S) -> Result<S::Ok, S::Error> {
+    let name = |(process, buyer): Buyer| format!("{}.{}", process + 1, buyer + 1);
+    buyers.map(name).serialize(serializer)
 }
 
 /// The token is older than one that the shop has seen.
@@ -101,8 +118,7 @@ impl Shop {
             None => *entry = Some(buyer),
             Some(first) => {
                 self.oversold += 1;
-                let name = |(process, buyer): Buyer| format!("{}.{}", process + 1, buyer + 1);
-                let buyers = [name(*first), name(buyer)];
+                let buyers = [*first, buyer];
                 self.first_oversold
                     .get_or_insert(DoubleSale { item, buyers });
             }
@@ -150,11 +166,15 @@ mod tests {
         shop.sell((1, 4), new, None).unwrap();
         shop.sell((0, 0), old, None).unwrap();
         assert_eq!((shop.sold, shop.oversold, shop.stock()), (2, 1, 9));
-        let double = DoubleSale {
-            item: 10,
-            buyers: ["2.5".into(), "1.1".into()],
-        };
-        assert_eq!(shop.first_oversold, Some(double));
+        let double = shop.first_oversold.unwrap();
+        assert_eq!(
+            double.to_string(),
+            "item 10 to buyer 5 of process 2 and buyer 1 of process 1"
+        );
+        assert_eq!(
+            serde_json::to_string(&double).unwrap(),
+            r#"{"item":10,"buyers":["2.5","1.1"]}"#
+        );
     }
 
     #[test]

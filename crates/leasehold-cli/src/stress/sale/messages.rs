@@ -1,7 +1,7 @@
 //! The messages between a buyer process and its parent: one line of JSON each.
 
 use super::shop::FencingProof;
-use crate::args::Protocol;
+use crate::args::options::Protocol;
 use crate::output::exit::Code;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +14,8 @@ pub struct BuyerSetup {
     pub protocol: Protocol,
     /// The name of the lock.
     pub name: String,
+    /// The label of the clients.
+    pub label: String,
     /// The lock's TTL.
     pub ttl_ms: u64,
     /// The number of buyers.

@@ -1,0 +1,63 @@
+//! `leasehold demo --dashboard`: repeats the last sale, while `leasehold serve` shows its lock.
+
+use super::LOCK_AND_FENCE;
+use crate::os;
+use crate::output::exit::{self, Code};
+use crate::output::fault::{Fault, os_fault};
+use crate::output::stdout::print;
+use crate::stress::sale::{SalePlan, run_sale};
+use nix::sys::signal::SigSet;
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+use tokio::process::Child;
+
+/// Serves the dashboard at `listen`, and sells until a signal arrives or the dashboard fails.
+///
+/// # Errors
+/// A store error, a sale that was not exact, or the signal that ended the demo.
+pub async fn serve_while_selling(plan: &SalePlan<'_>, listen: &str) -> Result<Code, Fault> {
+    print("\nThe sale goes on, with the lock and the fence. Press Ctrl-C to stop it.\n")?;
+    let mut server = start_server(plan, listen).map_err(os_fault)?;
+
+    let result = tokio::select! {
+        // The server has printed why it failed.
+        status = server.wait() => {
+            let code = status.map_err(os_fault)?.code();
+            Ok(code.map_or(exit::UNAVAILABLE, Code::new))
+        }
+        fault = keep_selling(plan) => Err(fault),
+    };
+
+    // The server must be gone before the lock file is removed, or it could create another.
+    let _ = server.kill().await;
+    result
+}
+
+fn start_server(plan: &SalePlan<'_>, listen: &str) -> io::Result<Child> {
+    let mut command = Command::new(os::own_executable());
+    command
+        .arg0("leasehold")
+        .args(["serve", plan.name, &format!("--listen={listen}")])
+        .env("LEASEHOLD_URL", plan.store.url())
+        .env_remove("LEASEHOLD_FALLBACK")
+        .stdin(Stdio::null());
+
+    // The server inherits the blocked signals, so only this process reacts to Ctrl-C.
+    os::before_exec(&mut command, SigSet::thread_get_mask()?, || {});
+    tokio::process::Command::from(command).spawn()
+}
+
+async fn keep_selling(plan: &SalePlan<'_>) -> Fault {
+    loop {
+        let report = match run_sale(plan, LOCK_AND_FENCE.mode).await {
+            Ok(report) => report,
+            Err(fault) => return fault,
+        };
+
+        if !report.ok {
+            let message = super::summary::describe_failure(&report, plan.stock);
+            return Fault::new(exit::VIOLATED, message);
+        }
+    }
+}

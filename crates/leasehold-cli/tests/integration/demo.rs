@@ -1,0 +1,126 @@
+//! `leasehold demo` shows what a lock and a fence prevent, and leaves nothing behind.
+
+use crate::support::server::Server;
+use crate::support::{TestDir, children, code, err, out, wait_for};
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+/// Returns a demo whose temporary files go to the directory `tmp`.
+pub fn demo(dir: &TestDir, args: &[&str]) -> Command {
+    fs::create_dir_all(dir.path("tmp")).unwrap();
+    let mut command = dir.leasehold(&[&["demo"], args].concat());
+    command.env("TMPDIR", dir.path("tmp"));
+    command
+}
+
+/// Asserts that the demo has left no file, and has not opened the store in `LEASEHOLD_URL`.
+pub fn assert_no_files(dir: &TestDir) {
+    assert_eq!(fs::read_dir(dir.path("tmp")).unwrap().count(), 0);
+    assert!(!dir.path("locks.db").exists() && !dir.path("home").exists());
+}
+
+pub fn assert_exited(processes: &[i32]) {
+    for pid in processes {
+        assert!(!Path::new(&format!("/proc/{pid}")).exists(), "{pid}");
+    }
+}
+
+/// Returns the stock, the sales and the oversold items in a row of the table.
+fn row(text: &str, title: &str) -> [u64; 3] {
+    let prefix = format!("{title}  ");
+    let cells = text.lines().find_map(|line| line.strip_prefix(&prefix));
+    let mut cells = cells.unwrap_or_else(|| panic!("{text}")).split_whitespace();
+    [0; 3].map(|_| cells.next().unwrap().parse().unwrap())
+}
+
+#[test]
+fn only_the_fence_sells_exactly_the_stock() {
+    let dir = TestDir::new();
+
+    let output = demo(&dir, &[]).output().unwrap();
+
+    let text = out(&output);
+    assert_eq!((code(&output), err(&output).as_str()), (0, ""), "{text}");
+    for title in ["without a lock", "with a lock"] {
+        let [stock, sold, oversold] = row(&text, title);
+        assert!(oversold > 0 && sold == stock + oversold, "{text}");
+    }
+    assert_eq!(row(&text, "with a lock and a fence"), [200, 200, 0]);
+
+    let oversold = row(&text, "with a lock")[2];
+    assert!(
+        text.contains(&format!("oversold {oversold} item")),
+        "{text}"
+    );
+    assert!(
+        text.ends_with("so the shop sold exactly 200 items.\n"),
+        "{text}"
+    );
+    assert_no_files(&dir);
+}
+
+#[test]
+fn smallest_counts_work() {
+    let dir = TestDir::new();
+    let counts = ["--processes", "3", "--buyers", "1", "--stock", "1"];
+
+    let output = demo(&dir, &counts).output().unwrap();
+
+    assert_eq!(code(&output), 0, "{output:?}");
+    assert_eq!(row(&out(&output), "with a lock and a fence"), [1, 1, 0]);
+}
+
+#[test]
+fn signal_leaves_no_process_or_file() {
+    for (signal, expected) in [("INT", 130), ("HUP", 129)] {
+        let dir = TestDir::new();
+        let mut process = dir.start_command("demo", demo(&dir, &["--stock", "10000"]));
+        let buyers = wait_for("the buyers", || {
+            Some(children(process.pid())).filter(|buyers| buyers.len() == 4)
+        });
+
+        process.signal(signal);
+
+        assert_eq!(process.wait().code(), Some(expected));
+        assert_exited(&buyers);
+        assert_no_files(&dir);
+    }
+}
+
+#[test]
+fn unusable_store_is_reported_before_the_first_sale() {
+    let dir = TestDir::new();
+
+    for (url, expected) in [
+        ("memory:", 64),
+        ("nope://x", 64),
+        ("redis://127.0.0.1:1", 69),
+    ] {
+        let output = demo(&dir, &["--url", url]).output().unwrap();
+
+        assert_eq!(
+            (code(&output), out(&output).as_str()),
+            (expected, ""),
+            "{output:?}"
+        );
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+fn named_store_is_used_and_left_clean() {
+    let dir = TestDir::new();
+    let server = Server::start(&dir, &[]);
+
+    let output = demo(&dir, &["--stock", "20", "--url", &server.url()])
+        .output()
+        .unwrap();
+
+    assert_eq!(code(&output), 0, "{output:?}");
+    assert_eq!(row(&out(&output), "with a lock and a fence"), [20, 20, 0]);
+    wait_for("only the token counter", || {
+        let keys = server.keys();
+        (keys.len() == 1 && keys[0].ends_with("token")).then_some(())
+    });
+}
