@@ -11,9 +11,11 @@ mod system;
 
 pub use system::*;
 
+use futures_util::FutureExt;
 use leasehold::runtime::Runtime;
 use std::io;
 use tokio::runtime::Builder;
+use tokio::task::JoinHandle;
 
 /// Creates a single-threaded runtime.
 ///
@@ -22,6 +24,12 @@ use tokio::runtime::Builder;
 pub fn new_runtime() -> io::Result<tokio::runtime::Runtime> {
     Runtime::check_files()?;
     Builder::new_current_thread().enable_all().build()
+}
+
+/// Spawns a task on the current `LocalSet`. The future is boxed, so that Tokio's code for a task is
+/// not compiled again for each type of future.
+pub fn spawn_local<T: 'static>(future: impl Future<Output = T> + 'static) -> JoinHandle<T> {
+    tokio::task::spawn_local(future.boxed_local())
 }
 
 /// The process name of `leasehold entrypoint` once its command has exited.

@@ -4,7 +4,7 @@ use super::Store;
 use crate::args::options::StoreOptions;
 use crate::os::new_runtime;
 use crate::output::fault::{Fault, os_fault};
-
+use futures_util::FutureExt;
 use leasehold::url::Scheme;
 use leasehold::{Client, Error};
 use std::time::Duration;
@@ -15,7 +15,8 @@ const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs `work` on a new single-threaded runtime.
 pub fn block_on<T>(work: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
-    LocalSet::new().block_on(&new_runtime().map_err(os_fault)?, work)
+    // Boxed, so that commands with the same result type share the runtime's code.
+    LocalSet::new().block_on(&new_runtime().map_err(os_fault)?, work.boxed_local())
 }
 
 /// Returns the store for one request. `--url-file` may be a pipe, which can be read only once.

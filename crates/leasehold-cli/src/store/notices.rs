@@ -3,13 +3,13 @@
 //! A *notice* is a fact about a claim, such as that it was lost, which a client publishes through
 //! the store. Monitors need it because a lost hold disappears just like a released one.
 
-use crate::os::now;
+use crate::os::{now, spawn_local};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use leasehold::{ClaimId, Client, Guard, Instant, LossReason, Notice};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
-use tokio::task::{JoinHandle, spawn_local};
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 /// The maximum number of notices for one event. Each costs as much as an acquire and a release.

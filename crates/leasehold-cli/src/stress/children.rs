@@ -1,7 +1,7 @@
 //! Child processes that put load on a store: starts, messages, pauses and kills them.
 
 use crate::os::child_process::{self, ProcessLink};
-use crate::os::{self, json_lines, signals};
+use crate::os::{self, json_lines, signals, spawn_local};
 use nix::sys::signal::SigSet;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
@@ -58,7 +58,7 @@ impl<M: DeserializeOwned + 'static> ChildProcesses<M> {
         let (process, socket) = spawn(self.subcommand, setup)?;
         let (reader, writer) = socket.into_split();
 
-        tokio::task::spawn_local(read_messages(index, reader, self.sender.clone()));
+        spawn_local(read_messages(index, reader, self.sender.clone()));
         self.processes.push(ChildProcess {
             process,
             writer: Some(writer),

@@ -30,6 +30,7 @@ use crate::engine::{Context, Engine, EngineFuture};
 use crate::error::Error;
 use crate::url::{CredentialSource, Scheme, Url, with_comment_hint};
 use fallback::{Config, Fallback, FallbackEngine, FallbackParams};
+use futures_util::future::BoxFuture;
 use leasehold_core::Timing;
 use std::sync::Arc;
 
@@ -69,15 +70,20 @@ pub(crate) async fn open(url: &str, context: Context) -> Result<Arc<dyn Engine>,
 }
 
 /// Like [`open`], with credentials that replace those of the URL.
-pub(crate) async fn open_with_credentials(
+///
+/// The future is boxed, because the body of an `async fn` is compiled again in each crate that
+/// awaits it. Here that would be the code of every store.
+pub(crate) fn open_with_credentials(
     url: &str,
     credentials: CredentialSource,
     context: Context,
-) -> Result<Arc<dyn Engine>, Error> {
-    let url = &clean_url(url)?;
-    open_scheme(url, credentials, context)
-        .await
-        .map_err(|error| with_comment_hint(error, url))
+) -> BoxFuture<'_, Result<Arc<dyn Engine>, Error>> {
+    Box::pin(async move {
+        let url = &clean_url(url)?;
+        open_scheme(url, credentials, context)
+            .await
+            .map_err(|error| with_comment_hint(error, url))
+    })
 }
 
 #[allow(unused_variables, reason = "a build may have no store with a password")]

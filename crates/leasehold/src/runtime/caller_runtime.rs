@@ -54,14 +54,14 @@ impl CallerRuntime {
         F: Future<Output: Send + 'static> + Send + 'static,
     {
         let (sender, output) = oneshot::channel();
-        let task = future.map(|output| drop(sender.send(output)));
+        let task: super::BoxedTask = Box::pin(future.map(|output| drop(sender.send(output))));
 
         match self {
             CallerRuntime::Real(handle) => drop(handle.spawn(task)),
             #[cfg(feature = "_simulation")]
             CallerRuntime::Simulated(thread) => {
                 if let Some(simulator) = super::hooks::current() {
-                    simulator.spawn(*thread, Box::pin(task));
+                    simulator.spawn(*thread, task);
                 }
             }
         }

@@ -37,6 +37,7 @@ pub(crate) use system::boot_clock;
 pub(crate) use unpoisoned::Unpoisoned;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use leasehold_core::Instant;
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -52,6 +53,9 @@ use tokio::sync::Notify;
 pub use Runtime as World;
 
 pub(crate) type StdInstant = std::time::Instant;
+
+/// Tokio's code for a task is compiled once for each type of future, so all tasks have this type.
+type BoxedTask = BoxFuture<'static, ()>;
 
 /// Identifies a thread.
 pub type ThreadKey = ThreadId;
@@ -204,12 +208,16 @@ impl Runtime {
     where
         F: Future<Output = ()> + Send + 'static,
     {
+        self.spawn_boxed(Box::pin(future));
+    }
+
+    fn spawn_boxed(&self, task: BoxedTask) {
         match &self.driver {
-            DriverThread::Real { runtime, .. } => drop(runtime.spawn(future)),
+            DriverThread::Real { runtime, .. } => drop(runtime.spawn(task)),
             #[cfg(feature = "_simulation")]
             DriverThread::Simulated(thread) => {
                 if let Some(simulator) = hooks::current() {
-                    simulator.spawn(*thread, Box::pin(future));
+                    simulator.spawn(*thread, task);
                 }
             }
         }
@@ -241,11 +249,13 @@ impl Runtime {
     where
         F: Future<Output = ()> + Send + 'static,
     {
+        let task: BoxedTask = Box::pin(future);
+
         #[cfg(feature = "_simulation")]
         if let Some(simulator) = hooks::current() {
-            return simulator.spawn(simulator.current_thread(), Box::pin(future));
+            return simulator.spawn(simulator.current_thread(), task);
         }
-        tokio::spawn(future);
+        tokio::spawn(task);
     }
 
     /// Yields to other threads and tasks. Only for tasks started by [`Runtime::spawn`].

@@ -6,6 +6,7 @@
 use super::link::{ClientKey, StoreLink};
 use super::requests::HelloRequest;
 use crate::args::options::StoreOptions;
+use crate::os::spawn_local;
 use crate::store::{Store, is_relative};
 use leasehold::Error;
 use leasehold::engines::clean_url;
@@ -13,7 +14,6 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 /// How long a client stays connected to the store after its last session, so that another session

@@ -4,12 +4,12 @@
 //! That key survives an outage in which the agent's lease expires. The guard then neither renews it
 //! nor retries its release for long enough, so this module does both.
 
-use crate::os::now;
+use crate::os::{now, spawn_local};
 use futures_util::future::join_all;
 use leasehold::{Client, DetachedHold, Guard};
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::task::{AbortHandle, spawn_local};
+use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 const RENEWAL_RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -13,7 +13,7 @@ use super::extended::ExtendedLocks;
 use super::requests::AcquireRequest;
 use super::ticket::Ticket;
 use super::worker::{HoldEnd, TicketWorker};
-use crate::os::now;
+use crate::os::{now, spawn_local};
 use crate::output::released::cooldown_warning;
 use crate::output::stderr::print_message;
 use futures_util::FutureExt;
@@ -23,7 +23,6 @@ use leasehold::{
 };
 use std::fmt;
 use std::time::Duration;
-use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 const DETACH_TIMEOUT: Duration = Duration::from_secs(8);

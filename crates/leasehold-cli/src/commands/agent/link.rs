@@ -7,6 +7,7 @@ use super::capacities::MismatchQueue;
 use super::credentials::SuppliedCredentials;
 use super::requests::AcquireRequest;
 use super::worker::RecentExits;
+use crate::os::spawn_local;
 use crate::store::Store;
 use leasehold::url::Scheme;
 use leasehold::{Client, Error, ErrorKind, Guard};
@@ -15,7 +16,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The time between connection attempts, regardless of how many requests are waiting.

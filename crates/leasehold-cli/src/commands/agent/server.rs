@@ -6,13 +6,13 @@ use super::presence::Presence;
 use super::session::{Session, SessionContext};
 use crate::args::options::StoreOptions;
 use crate::os::listener::{AcceptedConnection, AgentListener};
+use crate::os::spawn_local;
 use leasehold::Error;
 use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 /// How long an agent that was started by a client waits for its first connection.

@@ -14,7 +14,7 @@
 
 use super::detached::DetachedLocks;
 use super::requests::AcquireRequest;
-use crate::os::now;
+use crate::os::{now, spawn_local};
 use leasehold::{
     ClaimId, ClaimState, Client, DetachedHold, Error, ErrorKind, Guard, HoldPolicy, Instant, Lock,
     Released,
@@ -25,7 +25,6 @@ use std::fmt;
 use std::rc::Rc;
 use std::str::FromStr;
 use std::time::Duration;
-use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 /// The time between two attempts while the store is down.

@@ -10,8 +10,8 @@ use super::history::Cause;
 use super::messages::{Stage, WorkerMessage, WorkerSetup};
 use super::plan::Plan;
 use super::tasks::{Reporter, Tasks};
-use crate::os;
 use crate::os::child_process::ProcessLink;
+use crate::os::{self, spawn_local};
 use crate::output::exit;
 use crate::store::client::{block_on, disconnect};
 use crate::stress::children::connect_to_parent;
@@ -22,7 +22,7 @@ use std::process::ExitCode;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::{JoinSet, spawn_local};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 /// The hidden subcommand that starts a worker: `leasehold __verify FD`.

@@ -5,7 +5,7 @@
 
 use super::messages::{BuyerHold, BuyerMessage, BuyerSetup, ShopMessage, ShopReply};
 use super::protocols::{SaleHold, SaleLock};
-use crate::os::{self, json_lines};
+use crate::os::{self, json_lines, spawn_local};
 use crate::output::exit;
 use crate::output::fault::{Fault, os_fault};
 use crate::store::Store;
@@ -59,7 +59,7 @@ async fn serve(socket: StdStream) -> Result<(), Fault> {
     };
 
     let (to_parent, messages) = unbounded_channel();
-    let write_task = tokio::task::spawn_local(write_messages(writer, messages));
+    let write_task = spawn_local(write_messages(writer, messages));
     if let Err(fault) = run_buyers(&setup, &mut lines, &to_parent).await {
         let _ = to_parent.send(BuyerMessage::Failed {
             code: fault.code,

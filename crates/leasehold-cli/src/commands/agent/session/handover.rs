@@ -14,11 +14,10 @@ use crate::commands::agent::instance;
 use crate::commands::agent::requests::{DetachRequest, FreeRequest};
 use crate::commands::agent::responses::DetachResponse;
 use crate::commands::agent::worker::{HoldEnd, WorkerId};
-use crate::os::now;
+use crate::os::{now, spawn_local};
 use leasehold::{ClaimState, Client, DetachedHold, Error, HoldPolicy, Instant};
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::task::spawn_local;
 
 /// How long after a `detach` a `release` of its hold still releases the locks.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(30);

@@ -32,8 +32,8 @@ use super::responses::{
     LeaseResponse, LossEvent, ResumedLock, StoreResponse,
 };
 use super::subprocesses::Subprocesses;
-use crate::os::now;
 use crate::os::peer::ClientConnection;
+use crate::os::{now, spawn_local};
 use crate::output::view::{LockView, millis};
 use crate::store::notices;
 use crate::store::revoke::revoke_holds;
@@ -49,7 +49,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, watch};
-use tokio::task::{AbortHandle, JoinHandle, spawn_local};
+use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::sleep;
 
 /// After connecting, a wait keeps at least this much time, so that its first request can complete.

@@ -7,12 +7,13 @@ use crate::commands::agent::presence::CounterGuard;
 use crate::commands::agent::requests::ReleaseRequest;
 use crate::commands::agent::responses::LeaseResponse;
 use crate::commands::agent::worker::HoldEnd;
+use crate::os::spawn_local;
 use crate::store::notices;
 use futures_util::future::join_all;
 use leasehold::{Instant, Notice};
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::task::{JoinHandle, spawn_local};
+use tokio::task::JoinHandle;
 
 impl Session {
     pub(super) fn release(self: &Rc<Session>, id: u64, req: &ReleaseRequest, read_at: Instant) {

@@ -12,11 +12,10 @@ use crate::commands::agent::requests::{AcquireRequest, ResumeRequest};
 use crate::commands::agent::responses::TICKET_BUSY;
 use crate::commands::agent::ticket::Ticket;
 use crate::commands::agent::worker::{HoldEnd, RETRY_DELAY, TicketWorker, is_outage};
-use crate::os::now;
+use crate::os::{now, spawn_local};
 use leasehold::{Client, Error, GuardSet, Instant, LockSet, ResourceName};
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 impl Session {
