@@ -3,26 +3,16 @@
 import os
 import sys
 from collections.abc import Callable
-from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack
-from functools import cache
-from pathlib import Path
-from tempfile import TemporaryDirectory
 from time import monotonic
 
-from conformance.processes import redis_server
 from conformance.verdicts import LIMIT
-from testkit.databases import mariadb_server, postgres_server
-from testkit.etcd import etcd_server
 from traffic.catalog import WORKLOADS
-from traffic.ideal import simulate
-from traffic.replay import Replay
 from traffic.report import print_round, print_summary
-from traffic.verdict import IDEAL, NEW, OLD, POLLED, Round, failures, needs_repeats, scores
+from traffic.stage import Stage
+from traffic.verdict import NEW, OLD, POLLED, Round, failures, needs_repeats, scores
 
 RUN_TIMEOUT = 14.5 * 60
-START_DELAY = 1
-SERVERS = {"postgres": postgres_server, "mariadb": mariadb_server, "etcd": etcd_server}
 PROGRAMS = {NEW: "LEASEHOLD_PROGRAM"} | dict.fromkeys([OLD, POLLED], "LEASEHOLD_LAST_RELEASE")
 
 
@@ -32,30 +22,10 @@ def main(names: list[str], stack: ExitStack) -> int:
         print(__doc__, "Workloads:", *WORKLOADS, sep="\n", file=sys.stderr)
         return 2
     seed = int(os.environ.get("LEASEHOLD_SEED", "1"))
-
-    # Each contender has its own process and servers, so that it cannot stall another one.
-    pool = stack.enter_context(ProcessPoolExecutor(len(PROGRAMS)))
-
-    @cache
-    def server(store: str, _contender: str) -> str:
-        if store in SERVERS:
-            return stack.enter_context(SERVERS[store]())
-        folder = Path(stack.enter_context(TemporaryDirectory()))
-        return stack.enter_context(redis_server(folder))[0]
+    stage = Stage(stack, {name: os.environ[variable] for name, variable in PROGRAMS.items()}, seed)
 
     def play(name: str) -> Round:
-        workload = WORKLOADS[name]
-        contenders = [NEW, OLD, POLLED] if workload.has_polled_rival else [NEW, OLD]
-        urls = {contender: server(workload.store, contender) for contender in contenders}
-        calls = list(workload.calls(seed))
-        outcomes = {IDEAL: simulate(workload, calls)}
-
-        running = {}
-        for contender, url in urls.items():
-            replay = Replay(workload, monotonic() + START_DELAY, polls=contender == POLLED)
-            program = os.environ[PROGRAMS[contender]]
-            running[contender] = pool.submit(replay.run, program, url, calls)
-        outcomes |= {contender: future.result() for contender, future in running.items()}
+        outcomes = stage.play(WORKLOADS[name])
         print_round(name, outcomes)
         return outcomes
 

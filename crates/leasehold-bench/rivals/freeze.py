@@ -56,12 +56,11 @@ def holders(build: Path) -> dict[str, list[str]]:
     shutil.copytree(HERE / "redisson", java)
     subprocess.run(["mvn", "-q", "dependency:copy-dependencies"], cwd=java, check=True)
 
-    leasehold = version_in(ROOT / "Cargo.toml", r'(?m)^version = "(.+)"')
     redsync = version_in(go / "go.mod", r"redsync/v4 v(\S+)")
     redisson = version_in(java / "pom.xml", r"redisson</artifactId>\s*<version>(.+)</version>")
     class_path = java / "target/dependency/*"
     return {
-        f"Leasehold {leasehold}": [sys.executable, str(HERE / "with_leasehold.py")],
+        "Leasehold": [sys.executable, str(HERE / "with_leasehold.py")],
         f"redis-py {metadata.version('redis')}": [sys.executable, str(HERE / "with_redis_py.py")],
         f"redsync {redsync}": [str(go / "holder")],
         f"Redisson {redisson}": ["java", "-cp", str(class_path), str(java / "Holder.java")],

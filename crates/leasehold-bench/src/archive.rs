@@ -1,7 +1,8 @@
 //! Saves each benchmark's results under `target/bench`, so that one can be measured again alone.
 
-use crate::comparisons::results::Measurement;
 use crate::{Error, Options, system};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::fs;
 use std::path::PathBuf;
 
@@ -10,6 +11,7 @@ pub struct Archive {
     folder: PathBuf,
     /// The repository's root, or the folder that gets the drafts of its documents.
     pub root: PathBuf,
+    pub is_draft: bool,
 }
 
 impl Archive {
@@ -20,7 +22,7 @@ impl Archive {
         fs::create_dir_all(&folder)?;
 
         let root = if is_draft { folder.clone() } else { ".".into() };
-        Ok(Archive { folder, root })
+        Ok(Archive { folder, root, is_draft })
     }
 
     /// Prints `text`, and saves it.
@@ -29,13 +31,13 @@ impl Archive {
         Ok(fs::write(self.path(name, "txt"), text)?)
     }
 
-    pub fn save(&self, measurement: &Measurement) -> Result<(), Error> {
-        let json = serde_json::to_string_pretty(measurement)?;
-        Ok(fs::write(self.path(&measurement.name, "json"), json)?)
+    pub fn save(&self, name: &str, results: &impl Serialize) -> Result<(), Error> {
+        let json = serde_json::to_string_pretty(results)?;
+        Ok(fs::write(self.path(name, "json"), json)?)
     }
 
     /// Returns `None` if the results are missing, or have another format.
-    pub fn load(&self, name: &str) -> Option<Measurement> {
+    pub fn load<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
         serde_json::from_slice(&fs::read(self.path(name, "json")).ok()?).ok()
     }
 

@@ -15,6 +15,7 @@ mod suite;
 mod system;
 mod table;
 mod targets;
+mod traffic;
 
 use clap::Parser;
 use options::{Error, Options};

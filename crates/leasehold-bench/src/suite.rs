@@ -6,7 +6,7 @@ use crate::archive::Archive;
 use crate::comparisons::plan::{self, Comparison};
 use crate::table::Section;
 use crate::targets::{self, Check};
-use crate::{Error, Options, comparisons, held_locks, page, table};
+use crate::{Error, Options, comparisons, held_locks, page, table, traffic};
 use std::panic::{self, UnwindSafe};
 use std::time::Instant;
 
@@ -14,7 +14,10 @@ use std::time::Instant;
 pub fn run(options: &Options) -> Result<bool, Error> {
     let mut comparisons = plan::on_page();
     comparisons.retain(|one| options.only.is_empty() || options.is_selected(&one.name));
-    let changes_page = !comparisons.is_empty();
+    // The traffic has no short form, so a quick run measures it only if it is named.
+    let is_full_run = options.only.is_empty() && !options.quick;
+    let has_traffic = is_full_run || options.is_selected(traffic::NAME);
+    let changes_page = has_traffic || !comparisons.is_empty();
     comparisons.extend(
         plan::others()
             .into_iter()
@@ -22,6 +25,9 @@ pub fn run(options: &Options) -> Result<bool, Error> {
     );
 
     let mut names: Vec<&str> = comparisons.iter().map(|one| one.name.as_str()).collect();
+    if has_traffic {
+        names.push(traffic::NAME);
+    }
     if options.is_selected(held_locks::NAME) {
         names.push(held_locks::NAME);
     }
@@ -51,6 +57,9 @@ pub fn run(options: &Options) -> Result<bool, Error> {
         report.add(&comparison.name, &archive, || {
             compare(comparison, options, &archive)
         })?;
+    }
+    if has_traffic {
+        report.add(traffic::NAME, &archive, || replay_traffic(&archive))?;
     }
 
     if !report.checks.is_empty() {
@@ -110,8 +119,14 @@ fn compare(
     archive: &Archive,
 ) -> Result<Section, Error> {
     let measurement = comparisons::measure(comparison, options)?;
-    archive.save(&measurement)?;
+    archive.save(&measurement.name, &measurement)?;
     Ok(measurement.to_section())
+}
+
+fn replay_traffic(archive: &Archive) -> Result<Section, Error> {
+    let results = traffic::measure()?;
+    archive.save(traffic::NAME, &results)?;
+    Ok(traffic::to_section(&results))
 }
 
 /// Returns false, and writes nothing, unless all results of the page are saved.
@@ -124,11 +139,15 @@ fn write_page(archive: &Archive) -> Result<bool, Error> {
             None => missing += &format!(" --only {}", comparison.name),
         }
     }
+    let traffic: Vec<_> = archive.load(traffic::NAME).unwrap_or_default();
+    if traffic.is_empty() && !archive.is_draft {
+        missing += &format!(" --only {}", traffic::NAME);
+    }
     if !missing.is_empty() {
         println!("the page is unchanged, since it still needs{missing}");
         return Ok(false);
     }
 
-    page::write(&measurements, &archive.root)?;
+    page::write(&measurements, &traffic, &archive.root)?;
     Ok(true)
 }

@@ -3,7 +3,7 @@
 //! A *comparison* has a server, worker processes and several workloads, its *cases*. In each
 //! *round* of a case, Leasehold and its *peers* run once each.
 
-mod languages;
+pub mod languages;
 pub mod plan;
 pub mod results;
 pub mod rust_worker;

@@ -6,21 +6,23 @@ mod readme;
 use crate::comparisons::plan::MAX_LOCKS;
 use crate::comparisons::results::{CaseRuns, FIRST_PEER, Measurement, OURS};
 use crate::stats::{median, spread};
+use crate::traffic::{self, LoadResult};
 use crate::{Error, table};
 use std::fs;
 use std::path::Path;
 
-/// The index of the sale that the headline and the chart show: eight processes.
+/// The index of the sale that the headline, the chart and the first table show: eight processes.
 const HEADLINE_CASE: usize = 1;
 
 const TEMPLATE: &str = include_str!("benchmarks.md.in");
 
 /// Writes the page, its chart and the READMEs under `root`. `all` follows `plan::on_page`.
-pub fn write(all: &[Measurement], root: &Path) -> Result<(), Error> {
+pub fn write(all: &[Measurement], loads: &[LoadResult], root: &Path) -> Result<(), Error> {
     let chart = chart::draw(&named(all, "sale/"), HEADLINE_CASE)?;
+    let page = render(&render_traffic(TEMPLATE, loads), all);
     let mut files = vec![
         ("docs/pictures/hot-lock.svg", chart),
-        ("docs/reference/benchmarks.md", render(TEMPLATE, all)),
+        ("docs/reference/benchmarks.md", page),
     ];
     for (file, template) in readme::TEMPLATES {
         let text = readme::replace_figures(&fs::read_to_string(file)?, &render(template, all));
@@ -39,6 +41,14 @@ pub fn write(all: &[Measurement], root: &Path) -> Result<(), Error> {
     Ok(())
 }
 
+fn render_traffic(template: &str, loads: &[LoadResult]) -> String {
+    let writers = loads.last().copied().unwrap_or_default().writers;
+    template
+        .replace("{traffic}", &table::render(&traffic::rows(loads)))
+        .replace("{our_writers}", &traffic::percent(writers.leasehold))
+        .replace("{polled_writers}", &traffic::percent(writers.polled))
+}
+
 fn render(template: &str, all: &[Measurement]) -> String {
     let sales = named(all, "sale/");
     let round_trips = sales
@@ -53,6 +63,8 @@ fn render(template: &str, all: &[Measurement]) -> String {
             sales[0].cases[0].case.duration.as_secs_f64().to_string(),
         ),
         ("{sale}", sale_table(&sales)),
+        ("{few_process_ratios}", ratios_to_polled(&sales, 0)),
+        ("{many_process_ratios}", ratios_to_polled(&sales, 2)),
         ("{timeouts}", timeout_table(&named(all, "timeouts/"))),
         ("{shared}", shared_table(&named(all, "shared/"))),
         ("{clients}", client_table(&named(all, "clients/"))),
@@ -112,7 +124,7 @@ fn builds(all: &[Measurement]) -> String {
 }
 
 /// The single figures that the page's first paragraph and the READMEs quote.
-fn headlines(all: &[Measurement]) -> [(&'static str, String); 8] {
+fn headlines(all: &[Measurement]) -> [(&'static str, String); 9] {
     let redis = &named(all, "sale/redis")[0].cases;
     let sale = &redis[HEADLINE_CASE];
     let longest_wait = |contender| millis(sale.median(contender, |sample| sample.longest_wait));
@@ -143,10 +155,20 @@ fn headlines(all: &[Measurement]) -> [(&'static str, String); 8] {
             ratio_span(clients().filter(|runs| runs.case.callers == MAX_LOCKS)),
         ),
         (
+            "{drop_in_ratios}",
+            ratio_span(named(all, "drop-in/")[0].cases.iter()),
+        ),
+        (
             "{database_ratios}",
             ratio_span(in_databases.filter(|runs| runs.case.one_lock)),
         ),
     ]
+}
+
+/// Formats the ratios of one case of the sale, on the stores whose first peer is a polled lock.
+fn ratios_to_polled(sales: &[&Measurement], case: usize) -> String {
+    let polled = sales.iter().filter(|sale| sale.contenders[FIRST_PEER].starts_with("polled"));
+    ratio_span(polled.map(|sale| &sale.cases[case]))
 }
 
 /// Formats the lowest and the highest ratio of these cases.
@@ -186,35 +208,28 @@ fn lowest_ratio(all: &[Measurement]) -> String {
 fn sale_table(sales: &[&Measurement]) -> String {
     let mut rows = header(&[
         "Lock",
-        "Processes",
         "Holds per second",
         "Leasehold's ratio",
         "Idle round trips",
         "Longest wait, ms",
     ]);
     for sale in sales {
+        let runs = &sale.cases[HEADLINE_CASE];
         for (index, name) in sale.contenders.iter().enumerate() {
             let mut label = format!("{}: {name}", sale.store.label());
-            let mut ratios = String::new();
+            let mut ratio = String::new();
             if index == OURS {
                 label = format!("**{label}**");
             } else {
-                ratios = per_case(sale, |runs| {
-                    with_range(&runs.ratios(index, |sample| sample.holds))
-                });
+                ratio = two_digits(hold_ratio(runs, index));
             }
 
             rows.push(vec![
                 label,
-                per_case(sale, |runs| runs.case.processes.to_string()),
-                per_case(sale, |runs| {
-                    with_range(&runs.values(index, |sample| sample.holds))
-                }),
-                ratios,
-                per_case(sale, |runs| two_digits(runs.idle_round_trips(index))),
-                per_case(sale, |runs| {
-                    with_range(&runs.values(index, |sample| sample.longest_wait / 1e6))
-                }),
+                two_digits(runs.median(index, |sample| sample.holds)),
+                ratio,
+                two_digits(runs.idle_round_trips(index)),
+                two_digits(runs.median(index, |sample| sample.longest_wait / 1e6)),
             ]);
         }
     }
@@ -327,10 +342,6 @@ fn header(cells: &[&str]) -> Vec<Vec<String>> {
     vec![cells.iter().map(ToString::to_string).collect()]
 }
 
-fn per_case(one: &Measurement, cell: impl Fn(&CaseRuns) -> String) -> String {
-    one.cases.iter().map(cell).collect::<Vec<_>>().join("<br>")
-}
-
 fn hold_ratio(runs: &CaseRuns, peer: usize) -> f64 {
     median(runs.ratios(peer, |sample| sample.holds))
 }
@@ -401,12 +412,34 @@ mod tests {
     fn every_ratio_is_paired_within_a_round() {
         let all: Vec<_> = plan::on_page().iter().map(measurement).collect();
 
-        let page = render(TEMPLATE, &all);
+        let page = render(&render_traffic(TEMPLATE, &[]), &all);
 
         assert!(page.contains("which is 2.0 (0.50–3.0) times"), "{page}");
-        assert_eq!(page.matches(&["2.0 (0.50–3.0)"; 3].join("<br>")).count(), 7);
-        assert_eq!(page.matches("2.0 (0.50–3.0)").count(), 76);
+        assert_eq!(page.matches("2.0 (0.50–3.0)").count(), 55);
         assert!(!page.contains('{'), "{page}");
+    }
+
+    #[test]
+    fn sale_table_has_one_figure_in_each_cell() {
+        let all: Vec<_> = plan::on_page().iter().map(measurement).collect();
+
+        let table = sale_table(&named(&all, "sale/")).replace(' ', "");
+
+        assert_eq!(table.matches("|30||1.5|50|\n").count(), 4, "{table}");
+        assert_eq!(table.matches("|20|2.0|1.5|50|\n").count(), 7, "{table}");
+    }
+
+    #[test]
+    fn traffic_figures_come_from_the_results() {
+        let json = r#"[{"load": 2,
+            "requests": {"leasehold": 0.494, "polled": 0.5, "perfect_queue": 0.6},
+            "writers": {"leasehold": 0.3, "polled": 0.1, "perfect_queue": 0.4}}]"#;
+        let loads: Vec<LoadResult> = serde_json::from_str(json).unwrap();
+
+        let page = render_traffic(TEMPLATE, &loads);
+
+        assert!(page.replace(' ', "").contains("|2×thelock'scapacity|49%|50%|60%|"), "{page}");
+        assert!(page.contains("10 % of the writers, and Leasehold 30 %"), "{page}");
     }
 
     #[test]
