@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 from packaging.tags import platform_tags
 
-BUILD = ["build", "--locked", "--profile", "dist", "--package", "leasehold-cli", "--all-features"]
+BUILD = ["build", "--locked", "--release", "--package", "leasehold-cli", "--all-features"]
 
 OTHER_REMEDIES = """\
   - Install a prebuilt wheel of leasehold-lock for this platform.

@@ -9,8 +9,8 @@ use std::process::Command;
 /// The build to measure, and the measurements to run.
 #[derive(Clone, Debug, clap::Args)]
 pub struct BenchOptions {
-    /// Cargo's profile. `dist` is what is shipped, and takes much longer to build.
-    #[arg(long, default_value = "measure", value_parser = ["measure", "release", "dist"])]
+    /// Cargo's profile. `release` is that of an installation; `dist` takes much longer to build.
+    #[arg(long, default_value = "release", value_parser = ["measure", "release", "dist"])]
     profile: String,
     /// Options of the benchmarks, such as `--quick`, `--list`, `--only PATTERN` and `--all`;
     /// `-- --help` lists them. Without any, the run writes docs/reference/benchmarks.md.

@@ -22,7 +22,11 @@ impl Archive {
         fs::create_dir_all(&folder)?;
 
         let root = if is_draft { folder.clone() } else { ".".into() };
-        Ok(Archive { folder, root, is_draft })
+        Ok(Archive {
+            folder,
+            root,
+            is_draft,
+        })
     }
 
     /// Prints `text`, and saves it.

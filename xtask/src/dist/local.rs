@@ -11,6 +11,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{fs, io};
 
+/// The Cargo profile of an installation, which builds much faster than that of a release.
+const PROFILE: &str = "release";
+
 /// A package that contains the binary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Package {
@@ -71,7 +74,7 @@ fn stage(
 ) -> io::Result<PathBuf> {
     let staged = folder.join("leasehold");
     if given.is_none() && package == Package::Image {
-        fs::copy(super::build(root, ARCH)?, &staged)?;
+        fs::copy(super::build_static(root, ARCH, PROFILE)?, &staged)?;
         super::write_licences(root, folder)?;
         return Ok(staged);
     }
@@ -96,9 +99,7 @@ fn check_given(binary: &Path, package: Package) -> io::Result<PathBuf> {
 
     let version = Command::new(&path).arg("--version").output();
     let version = version.map_err(|error| invalid(&error.to_string()))?;
-    if !version.stdout.starts_with(b"leasehold ") {
-        return Err(invalid("expected the `leasehold` binary for this machine"));
-    }
+    check_version(&String::from_utf8_lossy(&version.stdout)).map_err(|reason| invalid(&reason))?;
 
     if package == Package::Image && is_static(&fs::read(&path)?) != Some(true) {
         return Err(invalid(
@@ -107,6 +108,21 @@ fn check_given(binary: &Path, package: Package) -> io::Result<PathBuf> {
         ));
     }
     Ok(path)
+}
+
+/// Checks the output of `--version`. The package gets this checkout's version, whatever its binary.
+fn check_version(output: &str) -> Result<(), String> {
+    let expected = env!("CARGO_PKG_VERSION");
+    let Some(version) = output.trim_end().strip_prefix("leasehold ") else {
+        return Err("expected the `leasehold` binary for this machine".into());
+    };
+
+    if version != expected {
+        return Err(format!(
+            "it is version {version}, but this checkout is {expected}; omit the option to compile one"
+        ));
+    }
+    Ok(())
 }
 
 /// Returns whether a binary names no dynamic loader, or `None` unless it is a 64-bit ELF file.
@@ -127,7 +143,7 @@ fn is_static(binary: &[u8]) -> Option<bool> {
 /// Compiles the CLI with this machine's own C compiler, and returns the binary's path.
 fn compile(root: &Path) -> io::Result<PathBuf> {
     let mut build = Command::new(cargo());
-    build.args(["build", "--locked", "--profile", "dist"]);
+    build.args(["build", "--locked", "--profile", PROFILE]);
     build.args(cross::CLI_ARGS).current_dir(root);
     build.args(["--message-format", "json-render-diagnostics"]);
     clear_package_env(&mut build);
@@ -180,19 +196,25 @@ fn instructions(package: Package, folder: &Path) -> io::Result<String> {
     files.sort();
 
     let path = quote(&folder.to_string_lossy());
-    let in_folder = |prefix: &str| {
-        let paths = files.iter().map(|name| format!("{prefix}/{name}"));
+    let in_folder = |prefix: &str, names: &[String]| {
+        let paths = names.iter().map(|name| format!("{prefix}/{name}"));
         paths.collect::<Vec<String>>().join(" ")
     };
     let version = env!("CARGO_PKG_VERSION");
     let url = file_url(folder);
+    let client = format!("leasehold-lock-{version}.tgz");
+    let binaries: Vec<String> = files
+        .iter()
+        .filter(|name| **name != client)
+        .cloned()
+        .collect();
 
     Ok(match package {
         Package::Python => format!(
             "Install the wheel in your project's environment:
 
 $ pip install {}",
-            in_folder(&path)
+            in_folder(&path, &files)
         ),
         Package::Java => format!(
             "Add the repository and the dependency to your pom.xml:
@@ -211,12 +233,14 @@ $ pip install {}",
   </dependency>
 </dependencies>"
         ),
+        // On another platform, `npm ci` skips an optional binary instead of failing.
         Package::Node => format!(
             "Run this in your project, and commit the tarballs, since `npm ci` needs them:
 
 $ mkdir -p vendor && cp {path}/*.tgz vendor
-$ npm install {}",
-            in_folder("./vendor")
+$ npm install ./vendor/{client}
+$ npm install --save-optional {}",
+            in_folder("./vendor", &binaries)
         ),
         Package::Go => format!(
             "Run this in your module:
@@ -291,6 +315,29 @@ mod tests {
             let error = check_given(binary, Package::Node).unwrap_err();
 
             assert!(error.to_string().starts_with("invalid --binary"), "{error}");
+        }
+    }
+
+    #[test]
+    fn only_binary_of_this_version_is_accepted() {
+        let version = env!("CARGO_PKG_VERSION");
+
+        for ending in ["", "\n", "\r\n"] {
+            assert_eq!(
+                check_version(&format!("leasehold {version}{ending}")),
+                Ok(())
+            );
+        }
+        for other in [
+            "0.1.0".to_owned(),
+            format!("{version}-rc.1"),
+            format!("{version}1"),
+        ] {
+            let reason = check_version(&format!("leasehold {other}\n")).unwrap_err();
+            assert!(
+                reason.contains(&format!("is version {other}, ")),
+                "{reason}"
+            );
         }
     }
 

@@ -150,10 +150,24 @@ pub fn build(root: &Path, arch: &str) -> io::Result<PathBuf> {
     compile(root, &musl_target(arch), binary_path(root, arch))
 }
 
+/// Like [`build`], with any profile, and without a limit on the size.
+fn build_static(root: &Path, arch: &str, profile: &str) -> io::Result<PathBuf> {
+    let target = musl_target(arch);
+    cross_compile(root, &target, profile)?;
+    Ok(tree::target(root)
+        .join(target)
+        .join(profile)
+        .join("leasehold"))
+}
+
+fn cross_compile(root: &Path, target: &str, profile: &str) -> io::Result<()> {
+    let mut build = cross::cargo(root, "zigbuild", target)?;
+    must_run(build.args(cross::CLI_ARGS).args(["--profile", profile]))
+}
+
 /// Builds the CLI for `target`, and checks the size of the resulting `binary`.
 fn compile(root: &Path, target: &str, binary: PathBuf) -> io::Result<PathBuf> {
-    let mut build = cross::cargo(root, "zigbuild", target)?;
-    must_run(build.args(cross::CLI_ARGS).args(["--profile", "dist"]))?;
+    cross_compile(root, target, "dist")?;
     let size = fs::metadata(&binary)?.len();
     println!("{target}: {:.1} MB", size as f64 / 1e6);
     if size > MAX_BINARY_BYTES {

@@ -101,7 +101,7 @@ impl GroupRun<'_> {
             Kind::Completions => self.check_completions()?,
             Kind::Docs => self.check_documents(docs::Blocks::WithoutCargo)?,
             Kind::Install if self.setup.long => {
-                let methods = [install::FROM_DIST, install::PACKAGES].concat();
+                let methods = [install::PACKAGES, install::FROM_DIST].concat();
                 install::check(root, temp_dir, &methods)?
             }
             Kind::Install => install::check(root, temp_dir, &[install::WHEEL])?,

@@ -167,7 +167,9 @@ fn headlines(all: &[Measurement]) -> [(&'static str, String); 9] {
 
 /// Formats the ratios of one case of the sale, on the stores whose first peer is a polled lock.
 fn ratios_to_polled(sales: &[&Measurement], case: usize) -> String {
-    let polled = sales.iter().filter(|sale| sale.contenders[FIRST_PEER].starts_with("polled"));
+    let polled = sales
+        .iter()
+        .filter(|sale| sale.contenders[FIRST_PEER].starts_with("polled"));
     ratio_span(polled.map(|sale| &sale.cases[case]))
 }
 
@@ -438,8 +440,15 @@ mod tests {
 
         let page = render_traffic(TEMPLATE, &loads);
 
-        assert!(page.replace(' ', "").contains("|2×thelock'scapacity|49%|50%|60%|"), "{page}");
-        assert!(page.contains("10 % of the writers, and Leasehold 30 %"), "{page}");
+        assert!(
+            page.replace(' ', "")
+                .contains("|2×thelock'scapacity|49%|50%|60%|"),
+            "{page}"
+        );
+        assert!(
+            page.contains("10 % of the writers, and Leasehold 30 %"),
+            "{page}"
+        );
     }
 
     #[test]

@@ -29,8 +29,9 @@ pub const PACKAGES: [Method; 3] = [
     ("pip install git", include_str!("pip_git.sh")),
 ];
 
-/// These methods follow what `cargo xtask dist PACKAGE` prints, with the debug binary. Node.js and
-/// Go then install again from the project's own files, as a team's CI does.
+/// These methods follow what `cargo xtask dist PACKAGE` prints, with the binary that the last of
+/// [`PACKAGES`] has compiled. Node.js and Go then install again from the project's own files, as a
+/// team's CI does.
 pub const FROM_DIST: [Method; 3] = [
     (
         "dist python",
@@ -75,7 +76,6 @@ pub fn check(root: &Path, temp_dir: &Path, methods: &[Method]) -> io::Result<Vec
         processes::isolate_build_output(&mut command, &target);
         command
             .env("XTASK", target.join("debug/xtask"))
-            .env("BINARY", tree::debug_cli(root))
             .env("CHECKOUT", root)
             .env("SOURCE", format!("file://{}", root.display()));
         command
