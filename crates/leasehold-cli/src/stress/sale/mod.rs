@@ -7,6 +7,7 @@ pub mod buyer;
 mod faults;
 mod messages;
 mod protocols;
+mod redis_server;
 mod report;
 mod shop;
 mod supervisor;

@@ -1,10 +1,8 @@
 //! The `doctor` checks for Kubernetes.
 
-use super::NAME;
 use super::api::{Api, ApiResponse};
 use super::cluster::{self, Cluster};
-use super::{Kubernetes, dry_run_create, timestamps_updates};
-use crate::engines::record::store::RecordStore;
+use super::{NAME, dry_run_create, timestamps_updates};
 use crate::engines::record::support::store_clock;
 use crate::error::{Error, ErrorKind};
 use crate::finding::Finding;

@@ -1,13 +1,11 @@
 //! The checks of `leasehold doctor` for MySQL and MariaDB.
 
-use super::NAME;
 use super::config::Target;
 use super::products::{self, COUNTER_REMEDY, COUNTER_RISK};
 use super::settings::{AUTOINC_REMEDY, AUTOINC_RISK, ServerSettings};
-use super::{Mysql, MysqlOpener, database, errors};
+use super::{MysqlOpener, NAME, database, errors};
 use crate::engine::EventSender;
 use crate::engines::record::claims::Claims;
-use crate::engines::record::store::RecordStore;
 use crate::error::Error;
 use crate::finding::Finding;
 use crate::net::dial;

@@ -1,9 +1,7 @@
 //! The `doctor` checks for object storage.
 
 use super::NAME;
-use super::Objects;
 use super::config::Bucket;
-use crate::engines::record::store::RecordStore;
 use crate::engines::record::support::store_clock;
 use crate::error::Error;
 use crate::finding::Finding;

@@ -2,17 +2,15 @@
 
 mod replication;
 
-use super::NAME;
 use super::config::Target;
 use super::location::common_schema;
 use super::products::{short_version, unsupported_product};
 use super::session::Session;
 use super::sql::Sql;
 use super::statements::column_error;
-use super::{PgOpener, Postgres, closed_error, errors, publications, sql};
+use super::{NAME, PgOpener, closed_error, errors, publications, sql};
 use crate::engine::EventSender;
 use crate::engines::record::claims::Claims;
-use crate::engines::record::store::RecordStore;
 use crate::engines::record::support::link::{IoTask, drive};
 use crate::error::Error;
 use crate::finding::Finding;
