@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Clone, Debug)]
 pub enum SaleLock {
     /// A Leasehold mutex, and its client.
-    Leasehold(Client, Mutex),
+    Leasehold(Client, Box<Mutex>),
     /// A lock that follows a textbook protocol.
     Textbook(TextbookLock),
     /// No lock: every buyer enters at once.
@@ -46,7 +46,7 @@ impl SaleLock {
         if protocol == Protocol::Leasehold {
             let client = store.connect(Some(&setup.label)).await?;
             let lock = client.mutex(&setup.name)?.ttl(ttl);
-            return Ok(SaleLock::Leasehold(client, lock));
+            return Ok(SaleLock::Leasehold(client, Box::new(lock)));
         }
 
         let (scheme, servers) = match protocol {
