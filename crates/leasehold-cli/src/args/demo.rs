@@ -25,13 +25,13 @@ pub struct Demo {
     #[arg(long, value_name = "FILE")]
     pub url_file: Option<PathBuf>,
     /// How many processes buy; one is killed, and one is paused
-    #[arg(long, value_name = "N", default_value_t = 4, value_parser = value_parser!(u32).range(3..=16))]
+    #[arg(long, value_name = "N", default_value_t = 4, value_parser = value_parser!(u32).range(3..=8))]
     pub processes: u32,
     /// How many buyers each process has
-    #[arg(long, value_name = "M", default_value_t = 4, value_parser = value_parser!(u32).range(1..=16))]
+    #[arg(long, value_name = "M", default_value_t = 4, value_parser = value_parser!(u32).range(1..=8))]
     pub buyers: u32,
     /// How many items there are to sell
-    #[arg(long, value_name = "K", default_value_t = 200, value_parser = value_parser!(u64).range(1..=10_000))]
+    #[arg(long, value_name = "K", default_value_t = 200, value_parser = value_parser!(u64).range(1..=1000))]
     pub stock: u64,
 }
 
@@ -42,7 +42,8 @@ before its write, and another is paused there for longer than the TTL of 1 s. Th
 at the stock that rejects a write with an old fencing token.
 
 It needs no server, and leaves no process or file behind. With --url, it uses one lock, whose name \
-begins with leasehold-demo: and a random number.
+is leasehold-demo: and a random number. Like any client, it creates the store's lock table or token \
+counter if that is missing.
 
 Exit codes: 0 the lock and the fence sold exactly the stock · 1 they did not · 64 bad usage · 69 store \
 unreachable · 77 permission refused

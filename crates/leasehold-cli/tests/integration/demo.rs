@@ -3,6 +3,7 @@
 use crate::support::server::Server;
 use crate::support::{TestDir, children, code, err, out, wait_for};
 use std::fs;
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 
@@ -50,13 +51,14 @@ fn only_the_fence_sells_exactly_the_stock() {
 
     let oversold = row(&text, "with a lock")[2];
     assert!(
-        text.contains(&format!("oversold {oversold} item")),
+        text.contains(&format!("and so oversold {oversold} item")),
         "{text}"
     );
     assert!(
         text.ends_with("so the shop sold exactly 200 items.\n"),
         "{text}"
     );
+    assert!(text.lines().all(|line| line.len() <= 80), "{text}");
     assert_no_files(&dir);
 }
 
@@ -75,7 +77,7 @@ fn smallest_counts_work() {
 fn signal_leaves_no_process_or_file() {
     for (signal, expected) in [("INT", 130), ("HUP", 129)] {
         let dir = TestDir::new();
-        let mut process = dir.start_command("demo", demo(&dir, &["--stock", "10000"]));
+        let mut process = dir.start_command("demo", demo(&dir, &["--stock", "1000"]));
         let buyers = wait_for("the buyers", || {
             Some(children(process.pid())).filter(|buyers| buyers.len() == 4)
         });
@@ -105,6 +107,28 @@ fn unusable_store_is_reported_before_the_first_sale() {
             "{output:?}"
         );
     }
+}
+
+#[test]
+fn busy_port_is_reported_before_the_first_sale() {
+    let dir = TestDir::new();
+    let other = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = other.local_addr().unwrap().to_string();
+
+    let output = demo(&dir, &["--dashboard", "--listen", &address])
+        .output()
+        .unwrap();
+
+    assert_eq!(
+        (code(&output), out(&output).as_str()),
+        (64, ""),
+        "{output:?}"
+    );
+    assert!(
+        err(&output).contains(&format!("--listen {address}: ")),
+        "{output:?}"
+    );
+    assert_no_files(&dir);
 }
 
 #[test]

@@ -8,16 +8,35 @@ use crate::output::stdout::print;
 use crate::stress::sale::{SalePlan, run_sale};
 use nix::sys::signal::SigSet;
 use std::io;
+use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use tokio::process::Child;
+
+const INVITATION: &str = "
+The sale goes on, with the lock and the fence, until you press Ctrl-C. Holders
+are still killed and paused on purpose, so the dashboard reports lost locks.
+Click the lock there to see its queue.
+";
+
+/// Tries to listen at `listen`, so that a wrong or busy address is reported before the sales.
+///
+/// # Errors
+/// Bad usage if the address cannot be used.
+pub fn check_address(listen: &str) -> Result<(), Fault> {
+    TcpListener::bind(listen).map(drop).map_err(|error| {
+        Fault::usage(format!(
+            "--listen {listen}: {error}; name a free address and port, such as 127.0.0.1:9465"
+        ))
+    })
+}
 
 /// Serves the dashboard at `listen`, and sells until a signal arrives or the dashboard fails.
 ///
 /// # Errors
 /// A store error, a sale that was not exact, or the signal that ended the demo.
 pub async fn serve_while_selling(plan: &SalePlan<'_>, listen: &str) -> Result<Code, Fault> {
-    print("\nThe sale goes on, with the lock and the fence. Press Ctrl-C to stop it.\n")?;
+    print(INVITATION)?;
     let mut server = start_server(plan, listen).map_err(os_fault)?;
 
     let result = tokio::select! {

@@ -51,13 +51,16 @@ const LOCK_AND_FENCE: Round = Round {
 pub fn demo(args: Demo) -> Result<Code, Fault> {
     // With these signals blocked, every exit removes the temporary directory.
     signals::block(&signals::FORWARDED).map_err(os_fault)?;
+    if args.dashboard {
+        dashboard::check_address(&args.listen)?;
+    }
     let (store, _directory) = choose_store(&args)?;
 
     block_on(async {
         let signals = Signals::open().map_err(os_fault)?;
         let plan = SalePlan {
             store: &store,
-            name: &format!("leasehold-demo:{}:stock", random_hex()),
+            name: &format!("leasehold-demo:{:.8}", random_hex()),
             label: "leasehold demo",
             ttl: DEFAULT_TTL,
             stock: args.stock,
@@ -95,7 +98,11 @@ pub fn demo(args: Demo) -> Result<Code, Fault> {
 /// Returns the store that the options name, or else a lock file and its temporary directory.
 fn choose_store(args: &Demo) -> Result<(Store, Option<TempDir>), Fault> {
     if args.url.is_none() && args.url_file.is_none() {
-        let directory = TempDir::with_prefix("leasehold-demo-").map_err(os_fault)?;
+        let directory = TempDir::with_prefix("leasehold-demo-").map_err(|error| {
+            Fault::usage(format!(
+                "cannot create a temporary directory: {error}; set TMPDIR to a writable one"
+            ))
+        })?;
         let store = Store::from_file(&directory.path().join("locks.db"));
         return Ok((store, Some(directory)));
     }

@@ -7,9 +7,10 @@ use crate::stress::sale::{SalePlan, SaleReport};
 /// Describes the sale before it starts.
 pub fn introduction(plan: &SalePlan<'_>) -> String {
     format!(
-        "A flash sale: {} buyers in {} processes compete for {}. Each reads the stock, sells one\n\
-         item, and writes the stock back. Just before that write, one process is killed, and another is\n\
-         paused for longer than a lease lasts.\n\n",
+        "A flash sale: {} buyers in {} processes compete for {}. Each buyer reads\n\
+         the count, sells one item, and writes the new count. Just before that write,\n\
+         one process is killed, and another is paused until its lock has expired.\n\
+         A fence is a check that rejects the writes of a lock's earlier holders.\n\n",
         plan.processes * plan.buyers,
         plan.processes,
         items(plan.stock)
@@ -38,7 +39,7 @@ impl Results {
             ]
         };
         let rows = [
-            ["", "STOCK", "SOLD", "OVERSOLD", "STALE WRITES REJECTED"].map(String::from),
+            ["", "STOCK", "SOLD", "OVERSOLD", "REJECTED BY THE FENCE"].map(String::from),
             row(NO_LOCK, &self.no_lock),
             row(LOCK, &self.lock),
             row(LOCK_AND_FENCE, &self.lock_and_fence),
@@ -60,12 +61,18 @@ impl Results {
                 describe_failure(report, self.stock)
             );
         }
+
+        let without_lock = items(self.no_lock.oversold);
         if report.oversold == 0 {
-            return "The lock made the buyers take turns, and this time the paused one did no harm.".into();
+            return format!(
+                "Without a lock, buyers oversold {without_lock}; with one, they took turns,\n\
+                 and this time the paused buyer did no harm."
+            );
         }
 
         format!(
-            "The lock made the buyers take turns, but a paused one wrote an old stock, which oversold {}.",
+            "Without a lock, buyers oversold {without_lock}; with one, they took turns, but\n\
+             the paused buyer wrote back an outdated count, and so oversold {}.",
             items(report.oversold)
         )
     }
@@ -78,11 +85,9 @@ impl Results {
 
         let sold = items(report.sold);
         if report.fenced == Some(0) {
-            return format!("The fence saw no stale write, and the shop sold exactly {sold}.");
+            return format!("The fence had nothing to reject, and the shop sold exactly {sold}.");
         }
-        format!(
-            "The fence rejected the paused buyer's stale write, so the shop sold exactly {sold}."
-        )
+        format!("The fence rejected the paused buyer, so the shop sold exactly {sold}.")
     }
 }
 

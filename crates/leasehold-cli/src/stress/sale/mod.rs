@@ -7,7 +7,6 @@ pub mod buyer;
 mod faults;
 mod messages;
 mod protocols;
-mod redis_server;
 mod report;
 mod shop;
 mod supervisor;

@@ -4,22 +4,24 @@
 //! known flaws: they have no renewal and no token.
 
 use super::messages::BuyerSetup;
-use super::redis_server::RedisServer;
 use super::shop::FencingProof;
 use crate::args::options::Protocol;
 use crate::os;
+use crate::output::exit;
 use crate::output::fault::Fault;
 use crate::output::view::millis;
 use crate::store::Store;
 use crate::store::client::disconnect;
 use leasehold::engines::redis::quorum::servers as servers_of;
 use leasehold::{Client, Guard, Instant, Mutex};
-use redis::{Cmd, Value, cmd};
-use std::rc::Rc;
+use redis::aio::MultiplexedConnection;
+use redis::{AsyncConnectionConfig, Cmd, ErrorKind, RedisError, ServerErrorKind, cmd};
 use std::time::Duration;
 use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One lock, with its connection to the store.
 #[derive(Clone, Debug)]
@@ -65,12 +67,14 @@ impl SaleLock {
             Protocol::Redlock => servers_of(store.url())?,
             _ => vec![store.url().to_owned()],
         };
-        let servers = urls.iter().map(|url| RedisServer::connect(url));
-        let servers = servers.collect::<Result<_, _>>()?;
+        let mut connections = Vec::new();
+        for url in urls {
+            connections.push(connect(&url).await.map_err(to_fault)?);
+        }
 
         let key = format!("leasehold:{}", setup.name);
         Ok(SaleLock::Textbook(TextbookLock {
-            servers,
+            connections,
             protocol,
             key,
             ttl,
@@ -152,11 +156,22 @@ impl SaleHold {
     }
 }
 
+async fn connect(url: &str) -> Result<MultiplexedConnection, RedisError> {
+    // The `redis` crate does not know Leasehold's URL options, such as the prefix.
+    let base_url = url.split(['?', '#']).next().unwrap_or_default();
+    let config = AsyncConnectionConfig::new()
+        .set_connection_timeout(Some(REPLY_TIMEOUT))
+        .set_response_timeout(Some(REPLY_TIMEOUT));
+    redis::Client::open(base_url)?
+        .get_multiplexed_async_connection_with_config(&config)
+        .await
+}
+
 /// A Redis lock that follows a textbook protocol.
 #[derive(Clone, Debug)]
 pub struct TextbookLock {
-    /// One server, except for Redlock.
-    servers: Rc<[RedisServer]>,
+    /// One connection, except for Redlock.
+    connections: Vec<MultiplexedConnection>,
     protocol: Protocol,
     key: String,
     ttl: Duration,
@@ -168,12 +183,16 @@ impl TextbookLock {
             let value = crate::stress::random_hex();
             let started = os::now();
             let mut votes = 0;
-            for server in self.servers.iter() {
-                votes += usize::from(self.try_acquire(server, &value).await?);
+            for connection in &self.connections {
+                votes += usize::from(
+                    self.try_acquire(connection, &value)
+                        .await
+                        .map_err(to_fault)?,
+                );
             }
 
             // As published: the holder has the TTL minus the time that the requests took.
-            if votes > self.servers.len() / 2 && os::now().since(started) < self.ttl {
+            if votes > self.connections.len() / 2 && os::now().since(started) < self.ttl {
                 return Ok(value);
             }
 
@@ -196,7 +215,12 @@ impl TextbookLock {
         }
     }
 
-    async fn try_acquire(&self, server: &RedisServer, value: &str) -> Result<bool, Fault> {
+    async fn try_acquire(
+        &self,
+        connection: &MultiplexedConnection,
+        value: &str,
+    ) -> Result<bool, RedisError> {
+        let mut connection = connection.clone();
         let ttl_ms = millis(self.ttl);
 
         if matches!(self.protocol, Protocol::SetNxEx | Protocol::Redlock) {
@@ -206,14 +230,20 @@ impl TextbookLock {
                 .arg("NX")
                 .arg("PX")
                 .arg(ttl_ms);
-            return Ok(server.query(&set).await? != Value::Nil);
+            let reply: Option<String> = set.query_async(&mut connection).await?;
+            return Ok(reply.is_some());
         }
 
-        let reply = server.query(cmd("SETNX").arg(&self.key).arg(value)).await?;
-        let is_acquired = reply == Value::Int(1);
+        let is_acquired: bool = cmd("SETNX")
+            .arg(&self.key)
+            .arg(value)
+            .query_async(&mut connection)
+            .await?;
         if is_acquired && self.protocol == Protocol::SetnxExpire {
-            server
-                .query(cmd("PEXPIRE").arg(&self.key).arg(ttl_ms))
+            let () = cmd("PEXPIRE")
+                .arg(&self.key)
+                .arg(ttl_ms)
+                .query_async(&mut connection)
                 .await?;
         }
 
@@ -239,9 +269,29 @@ impl TextbookLock {
     }
 
     async fn on_each_server(&self, command: &Cmd) -> Result<(), Fault> {
-        for server in self.servers.iter() {
-            server.query(command).await?;
+        for connection in &self.connections {
+            command
+                .exec_async(&mut connection.clone())
+                .await
+                .map_err(to_fault)?;
         }
         Ok(())
+    }
+}
+
+/// Converts an error of the `redis` crate, omitting its text where that may contain a secret.
+fn to_fault(error: RedisError) -> Fault {
+    let rejected = |subject| Fault::new(exit::PERMISSION, format!("the server rejected {subject}"));
+    let unavailable = |message| Fault::new(exit::UNAVAILABLE, message);
+
+    match (error.kind(), error.code()) {
+        (ErrorKind::InvalidClientConfig, _) => Fault::usage("invalid URL"),
+        (ErrorKind::Server(ServerErrorKind::NoPerm), _) => rejected("a command for this user"),
+        (ErrorKind::Io, _) => unavailable(format!("the server cannot be reached: {error}")),
+        (ErrorKind::AuthenticationFailed, _) | (_, Some("NOAUTH" | "WRONGPASS")) => {
+            rejected("this user or password")
+        }
+        (_, Some(code)) => unavailable(format!("the server replied with {code}")),
+        (_, None) => unavailable("unexpected reply from the server".into()),
     }
 }

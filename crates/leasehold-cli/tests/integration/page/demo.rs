@@ -3,8 +3,7 @@
 use super::VIEWPORT;
 use crate::demo::{assert_exited, assert_no_files, demo};
 use crate::support::browser::Browser;
-use crate::support::{TestDir, children, code, err, wait_for};
-use std::net::TcpListener;
+use crate::support::{TestDir, children, wait_for};
 
 #[test]
 fn live_lock_is_shown_until_the_demo_is_interrupted() {
@@ -38,22 +37,5 @@ fn live_lock_is_shown_until_the_demo_is_interrupted() {
     process.signal("INT");
     assert_eq!(process.wait().code(), Some(130));
     assert_exited(&started);
-    assert_no_files(&dir);
-}
-
-#[test]
-fn busy_port_ends_the_demo_with_its_cause() {
-    let dir = TestDir::new();
-    let other = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = other.local_addr().unwrap().to_string();
-    let args = ["--dashboard", "--listen", &address, "--stock", "30"];
-
-    let output = demo(&dir, &args).output().unwrap();
-
-    assert_eq!(code(&output), 64, "{output:?}");
-    assert!(
-        err(&output).contains(&format!("--listen {address}: ")),
-        "{output:?}"
-    );
     assert_no_files(&dir);
 }
