@@ -153,6 +153,30 @@ fn clients_in_a_loop_hand_off_in_one_round_trip() {
     }
 }
 
+/// A client passes the lock among its tasks, and must then let the other client have it.
+#[test]
+fn clients_with_many_tasks_need_few_writes() {
+    let mut scenario = Scenario::new(StoreKind::Database, ROUND_TRIP);
+    for client in 0..2 {
+        // Eight tasks take the lock 20 times each.
+        let round = |number| Job {
+            follows_previous: number % 20 > 0,
+            ..Job::new(LockKind::Mutex, SECOND + MS * client, SHORT_WORK)
+        };
+        scenario.add_host(Host::default(), (0..160).map(round));
+    }
+
+    let history = run(&scenario);
+
+    assert_eq!(history.violations, []);
+    let grants = history
+        .attempts
+        .iter()
+        .filter_map(|attempt| attempt.granted());
+    assert_eq!(grants.count(), 320);
+    assert!(history.writes.total < 300, "{}", history.writes.total);
+}
+
 #[test]
 fn other_grants_of_two_clients_are_still_renewed() {
     let with_options = |store, change: fn(&mut Job)| {

@@ -21,6 +21,8 @@ pub(crate) struct OpenClaim {
     pub(crate) first_append: Option<(u64, Instant)>,
     /// True if one of its requests got no reply, and may still be executed.
     pub(crate) lost_reply: bool,
+    /// True once it has asked for spare tokens, with which the tasks of its client take turns.
+    pub(super) is_shared: bool,
 }
 
 /// A claim's relation to the queue of another engine, whose client holds the lock.
@@ -54,6 +56,7 @@ impl OpenClaim {
             requested_at: None,
             first_append: None,
             lost_reply: false,
+            is_shared: false,
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::{Claims, ForeignQueue};
 use crate::engine::{Operation, Request};
+use leasehold_core::ClaimId;
 use leasehold_core::Instant;
 
 impl Claims {
@@ -11,6 +12,19 @@ impl Claims {
             self.locks()
                 .set_renewing(&request.resource, request.claim, is_renewing);
         }
+    }
+
+    /// Records that several tasks share a claim, if this is a renewal that reserves tokens for them.
+    pub(crate) fn note_sharing(&self, request: &Request) {
+        if matches!(request.operation, Operation::Renew { tokens: 1.., .. })
+            && let Some(open) = self.open().get_mut(&request.claim)
+        {
+            open.is_shared = true;
+        }
+    }
+
+    pub(crate) fn is_shared(&self, claim: ClaimId) -> bool {
+        self.open().get(&claim).is_some_and(|open| open.is_shared)
     }
 
     pub(crate) fn has_withdrawal(&self, requests: &[Request]) -> bool {

@@ -4,7 +4,7 @@
 //! If the last holder queues again at once, its entry also makes one of the swaps conflict.
 //!
 //! - PostgreSQL executes the release of a claim that has waited as a [`HandOff`], which needs no read
-//!   and cannot conflict.
+//!   and cannot conflict. A claim that several tasks have shared is the exception.
 //! - Any other release starts from the record that its claim has just written, and a waiter that polls
 //!   starts from the record in which it found its grant.
 //! - The release of a hot mutex notifies the waiter that is next in line. That waiter appends its
@@ -62,6 +62,13 @@ impl Locks {
             && release.want.capacity() == 1
             && self.claims.pushed_at(release.claim).is_some();
         if !self.hands_off() || !is_contended_release || self.claims.may_overtake_claim(requests) {
+            return None;
+        }
+
+        // If tasks share this claim, they probably share the next one too, which then swaps the
+        // record for its spare tokens. After a hand-off, this client's next claim would be appended
+        // just in time to fail that swap. A release by swap takes that claim along.
+        if self.claims.is_shared(release.claim) {
             return None;
         }
 

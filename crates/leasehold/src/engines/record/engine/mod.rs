@@ -167,6 +167,7 @@ impl Engine for RecordEngine {
                 .register(request.claim, &request.resource, request.want);
         }
         self.shared.locks.claims.set_renewing(&request, true);
+        self.shared.locks.claims.note_sharing(&request);
 
         // One task serves each name, which keeps the requests for a lock in order.
         if let Some(queue) = queues.by_name.get_mut(&request.resource) {
