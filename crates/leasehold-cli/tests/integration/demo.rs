@@ -35,27 +35,26 @@ fn row(text: &str, title: &str) -> [u64; 3] {
     [0; 3].map(|_| cells.next().unwrap().parse().unwrap())
 }
 
+/// A process that is paused while it writes the lock file blocks all others. So only the test on
+/// Redis demands that the paused buyer oversells.
 #[test]
-fn only_the_fence_sells_exactly_the_stock() {
+fn default_demo_needs_no_server() {
     let dir = TestDir::new();
 
     let output = demo(&dir, &[]).output().unwrap();
 
     let text = out(&output);
     assert_eq!((code(&output), err(&output).as_str()), (0, ""), "{text}");
-    for title in ["without a lock", "with a lock"] {
-        let [stock, sold, oversold] = row(&text, title);
-        assert!(oversold > 0 && sold == stock + oversold, "{text}");
-    }
+    let [stock, sold, oversold] = row(&text, "without a lock");
+    assert!(oversold > 0 && sold == stock + oversold, "{text}");
     assert_eq!(row(&text, "with a lock and a fence"), [200, 200, 0]);
 
-    let oversold = row(&text, "with a lock")[2];
     assert!(
-        text.contains(&format!("and so oversold {oversold} item")),
+        text.contains(&format!("buyers oversold {oversold} items")),
         "{text}"
     );
     assert!(
-        text.ends_with("so the shop sold exactly 200 items.\n"),
+        text.ends_with("the shop sold exactly 200 items.\n"),
         "{text}"
     );
     assert!(text.lines().all(|line| line.len() <= 80), "{text}");
@@ -133,7 +132,7 @@ fn busy_port_is_reported_before_the_first_sale() {
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn named_store_is_used_and_left_clean() {
+fn only_the_fence_sells_exactly_the_stock() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
 
@@ -141,8 +140,20 @@ fn named_store_is_used_and_left_clean() {
         .output()
         .unwrap();
 
+    let text = out(&output);
     assert_eq!(code(&output), 0, "{output:?}");
-    assert_eq!(row(&out(&output), "with a lock and a fence"), [20, 20, 0]);
+    let [stock, sold, oversold] = row(&text, "with a lock");
+    assert!(oversold > 0 && sold == stock + oversold, "{text}");
+    assert!(
+        text.contains(&format!("and so oversold {oversold} item")),
+        "{text}"
+    );
+    assert_eq!(row(&text, "with a lock and a fence"), [20, 20, 0]);
+    assert!(
+        text.contains("The fence rejected the paused buyer"),
+        "{text}"
+    );
+
     wait_for("only the token counter", || {
         let keys = server.keys();
         (keys.len() == 1 && keys[0].ends_with("token")).then_some(())
