@@ -7,7 +7,7 @@ use std::process::Command;
 use std::{fs, io};
 
 /// The version and commit of each release that has the CLI. Add new ones here.
-const RELEASES: [(&str, &str); 10] = [
+const RELEASES: [(&str, &str); 11] = [
     ("0.1.0-pre", "f572e2c"),
     ("0.1.0", "bebb3f0"),
     ("0.2.0", "b25a8772"),
@@ -18,6 +18,7 @@ const RELEASES: [(&str, &str); 10] = [
     ("0.7.0", "5a8875e9"),
     ("0.8.0", "23ce09a3"),
     ("0.9.0", "b38af8c6"),
+    ("0.10.0", "e188ece7"),
 ];
 
 /// Returns the variable and path of each release's binary, which is built once and then cached.

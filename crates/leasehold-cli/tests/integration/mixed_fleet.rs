@@ -164,6 +164,21 @@ release!(v0_9_0 in "LEASEHOLD_RELEASE_B38AF8C6":
     versions_in_one_container_share_its_clock
 );
 
+release!(v0_10_0 in "LEASEHOLD_RELEASE_E188ECE7":
+    versions_take_turns_on_redis,
+    versions_take_turns_on_sqlite,
+    versions_take_turns_on_postgres,
+    versions_take_turns_on_mysql,
+    versions_take_turns_on_etcd,
+    #[cfg(feature = "objects")] versions_take_turns_on_objects,
+    #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
+    nested_run_joins_across_versions,
+    semaphore_keeps_limit_after_old_reader_or_mutex,
+    ticket_has_one_worker_across_versions,
+    versions_share_a_busy_semaphore,
+    versions_in_one_container_share_its_clock
+);
+
 fn versions_take_turns_on_redis(old: &str) {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
