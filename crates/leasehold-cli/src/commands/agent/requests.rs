@@ -305,7 +305,14 @@ enum AgentVerb {
     Credentials,
 }
 
-/// The fields of `acquire`. Version 1 lacks the last two.
+/// The fields of `acquire` in version 1 of the protocol, which gets no new ones.
+#[rustfmt::skip]
+const VERSION_1_ACQUIRE_FIELDS: [&str; 12] = [
+    "name", "names", "permits", "shared", "ttl_ms", "wait_ms", "max_hold_ms", "min_hold_ms",
+    "lock_delay_ms", "silence_ms", "replicas", "fsync",
+];
+
+/// The fields of `acquire`.
 #[rustfmt::skip]
 const ACQUIRE_FIELDS: [&str; 14] = [
     "name", "names", "permits", "shared", "ttl_ms", "wait_ms", "max_hold_ms", "min_hold_ms",
@@ -316,7 +323,7 @@ impl AgentVerb {
     /// Returns the fields that a request may have besides `id` and `do`; `None` allows any.
     fn allowed_fields(self, version: u64) -> Option<&'static [&'static str]> {
         Some(match (self, version) {
-            (AgentVerb::Acquire, 1) => &ACQUIRE_FIELDS[..ACQUIRE_FIELDS.len() - 2],
+            (AgentVerb::Acquire, 1) => &VERSION_1_ACQUIRE_FIELDS,
             (AgentVerb::Hello, _) | (_, 1) => return None,
             (AgentVerb::Acquire, _) => &ACQUIRE_FIELDS,
             (AgentVerb::Check, _) => &[
