@@ -16,7 +16,7 @@ use super::opt_out::{
 };
 use super::parse::{LOGIN_OPTIONS, Url, is_same_option};
 use super::redact::with_options;
-use super::unknown_options::strip_unknown_options;
+use super::unknown_options::{reject_hidden_options, strip_unknown_options};
 use crate::error::Error;
 
 const MAX_URL_LEN: usize = 65_536;
@@ -38,7 +38,8 @@ const MAX_URL_LEN: usize = 65_536;
 /// # Errors
 /// [`ErrorKind::Config`](crate::ErrorKind::Config) for a URL in quotes, which a shell removes but
 /// secrets and Docker's `--env-file` keep. Also for text copied along with a URL, such as a command
-/// or a trailing `# comment` that would select other locks, and for more than 65,536 bytes.
+/// or a trailing `# comment` that would select other locks, for an ignored option that hides
+/// another behind a wrong separator, and for more than 65,536 bytes.
 ///
 /// # Examples
 /// ```
@@ -110,12 +111,15 @@ fn normalize(url: &str, warnings: &mut Vec<String>) -> Result<String, Error> {
 
     let scheme = canonical_scheme(&scheme.to_ascii_lowercase());
     let rest = join_hosts(&escape_login(&scheme, rest));
-    let rest = strip_foreign_options(&scheme, &rest, warnings)?;
-    let url = format!("{scheme}:{rest}");
+    let kept = strip_foreign_options(&scheme, &rest, warnings)?;
+    let url = format!("{scheme}:{kept}");
 
     // These checks read the password options, which `normalize_login` may move.
     reject_split_password(&url)?;
     reject_misplaced_password(&url)?;
+
+    // This error names an option, which the checks above have shown to be no part of a password.
+    reject_hidden_options(&format!("{scheme}:{rest}"))?;
     Ok(normalize_login(&strip_unknown_options(&url, warnings)))
 }
 

@@ -16,6 +16,12 @@ pub(crate) fn is_known_option(name: &str) -> bool {
     known.any(|known| is_same_option(known, name)) || is_verify_option(name)
 }
 
+/// True for an option that only tunes a connection to a SQL database.
+pub(super) fn is_tuning_option(name: &str) -> bool {
+    let mut tuning = POSTGRES_TUNING.iter().chain(MYSQL_TUNING);
+    tuning.any(|known| is_same_option(known, name))
+}
+
 /// Returns the options that this store reads, and those that would matter to any store.
 pub(super) fn options_of(scheme: Scheme) -> impl Iterator<Item = &'static str> {
     let own: &[&str] = match scheme {

@@ -2,32 +2,24 @@
 //!
 //! No list of other clients' options is ever complete, so an unknown one only gets a warning. But
 //! ignoring it must neither select other locks nor weaken the connection. An option whose name
-//! suggests that, or resembles one of ours, stays in the URL, and the engine rejects it.
+//! suggests that, or resembles one of ours, stays in the URL, and the engine rejects it. Nor may an
+//! ignored option take such an option with it, as it would after a wrong separator.
 
-use super::known::{FOREIGN_OPTIONS, options_of};
-use super::opt_out::{has_insecure_mark, is_redis_with_tls};
+use super::known::{FOREIGN_OPTIONS, is_tuning_option, options_of};
+use super::opt_out::{has_insecure_mark, is_redis_with_tls, parse_bool};
 use super::parse::{LOGIN_OPTIONS, Url, has_name, is_same_option};
 use super::redact::with_options;
 use super::scheme::Scheme;
+use crate::error::Error;
+use percent_encoding::percent_decode_str;
 
 /// Removes the unknown options that are harmless, so that their values, which may be secrets, reach
 /// no message and no store identity.
 pub(super) fn strip_unknown_options(text: &str, warnings: &mut Vec<String>) -> String {
     let url = Url::parse(text);
-    // All of a `memory:` URL is the store's name.
-    let scheme = url.scheme().filter(|scheme| *scheme != Scheme::Memory);
-    let Some((scheme, query)) = scheme.zip(url.query) else {
+    let Some((scheme, query)) = scheme_and_query(&url) else {
         return text.to_owned();
     };
-
-    // An option with an `@` may be the rest of a password that contains `?`.
-    let is_login = |option| LOGIN_OPTIONS.iter().any(|name| has_name(option, name));
-    if url
-        .options()
-        .any(|option| option.contains('@') && !is_login(option))
-    {
-        return text.to_owned();
-    }
 
     let options: Vec<&str> = query.split('&').collect();
     let mut kept = Vec::new();
@@ -48,10 +40,7 @@ pub(super) fn strip_unknown_options(text: &str, warnings: &mut Vec<String>) -> S
         };
 
         let warning = format!("the option {name:?} of the URL is unknown, and is ignored");
-        let is_listed = FOREIGN_OPTIONS
-            .iter()
-            .any(|listed| is_same_option(listed, name));
-        if !is_listed && !warnings.contains(&warning) {
+        if !is_foreign(name) && !warnings.contains(&warning) {
             warnings.push(warning);
         }
         if is_redis_with_tls(url.scheme_name()) && has_insecure_mark(option) {
@@ -63,6 +52,58 @@ pub(super) fn strip_unknown_options(text: &str, warnings: &mut Vec<String>) -> S
     with_options(&text[..text.len() - query.len() - 1], &kept)
 }
 
+/// Rejects a URL in which an option that would be ignored hides one that matters, as in
+/// `?lazy=1,prefix=shop`. The error shows no part of the value, which may be a secret.
+pub(super) fn reject_hidden_options(text: &str) -> Result<(), Error> {
+    let url = Url::parse(text);
+    let Some((scheme, query)) = scheme_and_query(&url) else {
+        return Ok(());
+    };
+    if url.address.contains('#') {
+        return Ok(());
+    }
+
+    let before_fragment = query.split('#').next().unwrap_or_default();
+    for option in before_fragment.split('&') {
+        let (name, value) = option.split_once('=').unwrap_or_default();
+        let is_ignored = is_foreign(name) || harmless_name(option, scheme).is_some();
+
+        if is_ignored && hides_important_option(value, scheme) {
+            return Err(Error::config(format!(
+                "the option {name:?} of the URL is ignored, but its value contains another option that may select the locks, TLS or a login: separate options with a plain &"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// `None` unless the text after the `?` certainly consists of options.
+fn scheme_and_query<'a>(url: &Url<'a>) -> Option<(Scheme, &'a str)> {
+    // An option with an `@` may be the rest of a password that contains `?`.
+    let is_login = |option| LOGIN_OPTIONS.iter().any(|name| has_name(option, name));
+    if url
+        .options()
+        .any(|option| option.contains('@') && !is_login(option))
+    {
+        return None;
+    }
+
+    // All of a `memory:` URL is the store's name.
+    let scheme = url.scheme().filter(|scheme| *scheme != Scheme::Memory);
+    scheme.zip(url.query)
+}
+
+fn is_foreign(name: &str) -> bool {
+    FOREIGN_OPTIONS
+        .iter()
+        .any(|listed| is_same_option(listed, name))
+}
+
+fn is_name(text: &str) -> bool {
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
+    !text.is_empty() && text.chars().all(is_name_char)
+}
+
 fn is_password(option: &str) -> bool {
     letters(option.split('=').next().unwrap_or_default()).ends_with("password")
 }
@@ -71,8 +112,6 @@ fn is_password(option: &str) -> bool {
 /// of a prefix or of a file name.
 fn harmless_name(option: &str, scheme: Scheme) -> Option<&str> {
     let (name, value) = option.split_once('=')?;
-    let is_name_char = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
-    let is_name = !name.is_empty() && name.chars().all(is_name_char);
 
     // In `?a=1?prefix=x`, a wrong separator has made another option a part of the value.
     let hides_option = value
@@ -80,12 +119,65 @@ fn harmless_name(option: &str, scheme: Scheme) -> Option<&str> {
         .skip(1)
         .any(|part| part.contains('='));
 
-    let is_harmless = is_name
+    let is_harmless = is_name(name)
         && !hides_option
         && !options_of(scheme).any(|own| resembles(name, own))
-        && !SECURITY.matches(name)
-        && !suggests_location(name);
+        && !may_matter(name, value);
     is_harmless.then_some(name)
+}
+
+fn may_matter(name: &str, value: &str) -> bool {
+    SECURITY.matches(name) || suggests_location(name) || is_demand(name, value)
+}
+
+/// True for the options that matter only with some values: those that ask for TLS, for durable
+/// writes or for Azure's emulator.
+fn is_demand(name: &str, value: &str) -> bool {
+    let name = letters(name);
+    if name == "transport" {
+        return SECURITY.matches(value) && !value.eq_ignore_ascii_case("http");
+    }
+
+    let is_switch = name == "rediss" || name == "fsync" || name.ends_with("emulator");
+    is_switch && parse_bool(value) != Some(false)
+}
+
+/// True if a separator in `value` is followed by an option that must not be ignored.
+fn hides_important_option(value: &str, scheme: Scheme) -> bool {
+    let value = unescape(value);
+
+    // The items of a list such as `sessionVariables=a=1,foreign_key_checks=0` are no options, and
+    // many have names that would suggest one. So only our own names count after its commas.
+    let first_item = value.split(SEPARATORS).next().unwrap_or_default();
+    let is_list = first_item.contains('=');
+
+    value.match_indices(SEPARATORS).any(|(at, separator)| {
+        let item = value[at + 1..].split(SEPARATORS).next();
+        let (name, given) = item.unwrap_or_default().split_once('=').unwrap_or_default();
+
+        if !is_name(name) || is_foreign(name) || is_tuning_option(name) {
+            return false;
+        }
+
+        let is_own = options_of(scheme).any(|own| is_same_option(own, name));
+        let is_list_item = is_list && separator != "&";
+        is_own || !is_list_item && may_matter(name, given)
+    })
+}
+
+/// What people and other formats write between two options.
+const SEPARATORS: [char; 5] = ['&', ',', ';', '?', ' '];
+
+/// Undoes percent-encoding, also a second one, and the escapes that JSON and JavaScript have for `&`
+/// and `=`.
+fn unescape(value: &str) -> String {
+    let mut encoded = value.to_owned();
+    for prefix in ["\\u00", "\\x", "%25"] {
+        encoded = encoded.replace(prefix, "%");
+    }
+    percent_decode_str(&encoded)
+        .decode_utf8_lossy()
+        .into_owned()
 }
 
 fn suggests_location(name: &str) -> bool {
@@ -120,9 +212,9 @@ const LOCATION: Terms = Terms {
         "region", "replica", "schema", "sentinel", "server", "service", "shard", "sock", "tenant",
     ],
     words: &[
-        "branch", "db", "dir", "directory", "dsn", "file", "filename", "index", "ip", "node",
-        "nodes", "ns", "pipe", "port", "ports", "root", "scheme", "select", "store", "table", "uri",
-        "url", "urls", "vfs",
+        "branch", "db", "dbid", "dir", "directory", "dsn", "file", "filename", "index", "ip",
+        "node", "nodes", "ns", "pipe", "port", "ports", "root", "scheme", "select", "store",
+        "table", "uri", "url", "urls", "vfs",
     ],
 };
 
@@ -260,6 +352,92 @@ mod tests {
                 let text = format!("{store}?{name}=x");
 
                 assert_eq!(clean_url(&text).unwrap(), text);
+            }
+        }
+    }
+
+    #[test]
+    fn option_may_matter_because_of_its_value() {
+        let demands = "transport=tls Transport=SSL transport=https rediss=true dbid=3 fsync=true \
+            fsync=always use_emulator=true azure_storage_use_emulator=1";
+        let others = "transport=tcp transport=http rediss=false fsync=off use_emulator=False";
+
+        for store in STORES {
+            for option in demands.split(' ') {
+                let text = format!("{store}?{option}");
+                assert_eq!(clean_url(&text).unwrap(), text);
+            }
+            for option in others.split(' ') {
+                assert_eq!(clean_url(&format!("{store}?{option}")).unwrap(), store);
+            }
+        }
+    }
+
+    #[test]
+    fn ignored_option_must_not_hide_one_that_matters() {
+        let ignored = [
+            "lazy=1",
+            "pool_size=5",
+            "lazy=1,b=2",
+            "sessionVariables=a=1",
+        ];
+        let separators = [",", "%2C", "%26", "%2526", r"\u0026", r"\\u0026", r"\x26"];
+        let hidden = [
+            "prefix=hunter2",
+            "SSL=hunter2",
+            "user=hunter2",
+            "db%3Dhunter2",
+        ];
+
+        for store in STORES {
+            for (ignored, hidden) in ignored.iter().flat_map(|a| hidden.map(|b| (a, b))) {
+                for separator in separators {
+                    let text = format!("{store}?{ignored}{separator}{hidden}");
+
+                    let message = clean_url(&text).expect_err(&text).to_string();
+
+                    assert!(message.contains("with a plain &"), "{text}: {message}");
+                    assert!(!message.contains("hunter2"), "{message}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn hidden_option_of_another_client_is_rejected() {
+        for query in [
+            "abortConnect=false,connectTimeout=500,defaultDatabase=2",
+            "lazy=1,transport=tls",
+            "timeout=5;prefix=a",
+            "timeout=5?prefix=a",
+            "timeout=5, ssl=true",
+            r"sessionVariables=a=1\u0026keyPrefix=a",
+        ] {
+            let text = format!("redis://h?{query}");
+
+            assert!(clean_url(&text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn value_with_harmless_items_is_ignored() {
+        for query in [
+            "sessionVariables=a=1,b=2",
+            "sessionVariables=sql_mode='ANSI,NO_ZERO_DATE',wait_timeout=60",
+            "sessionVariables=a=1,foreign_key_checks=0,character_set_server=utf8mb4",
+            "sessionVariables=a%3D1%2Ctmp_table_size%3D9",
+            "connectionAttributes=host:a,user:b",
+            "charset=utf8mb4,utf8",
+            "search_path=app,user",
+            "abortConnect=false,connectTimeout=500,syncTimeout=500",
+            "lazy=1,b=2",
+            "lazy=1,serverTimezone=UTC",
+            "lazy=1,transport=tcp",
+            r"lazy=1\u0026pool_size=5",
+            "client_name=R%26D",
+        ] {
+            for store in STORES {
+                assert_eq!(clean_url(&format!("{store}?{query}")).unwrap(), store);
             }
         }
     }
