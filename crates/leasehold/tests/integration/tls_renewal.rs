@@ -3,7 +3,7 @@
 
 use crate::support::scenarios::{acquire, open_error, until};
 use crate::tls::{self, Certificates};
-use leasehold::Client;
+use leasehold::{Client, ErrorKind};
 use leasehold_testkit::etcd::EtcdServer;
 use leasehold_testkit::kubernetes::KubeServer;
 use leasehold_testkit::minio::MinioServer;
@@ -16,6 +16,7 @@ use std::fs;
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 /// Creates a CA, and the certificates that it signs for a server and a client.
 const SCRIPT: &str = "set -e
@@ -87,9 +88,38 @@ impl<S> Renewal<S> {
         .await;
     }
 
+    /// For a while, the CA file is valid but lacks the server's CA. That is an outage for a client
+    /// that has connected, and a mistake for a new one.
+    async fn check_incomplete_ca_file(&self, client: &Client, url: &str) {
+        self.renew("ca.crt");
+        self.proxy.reset_connections();
+
+        until("the certificate error is reported", async || {
+            let Err(error) = client.inspect("a").await else {
+                return false;
+            };
+            assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
+            error.to_string().contains("certificate")
+        })
+        .await;
+        assert_eq!(open_error(url).await.0, ErrorKind::Config);
+
+        // With two locks, a client of a SQL database opens a connection that it has not had before.
+        let acquire_both = async { tokio::join!(acquire(client, "b"), acquire(client, "c")) };
+        let complete_file = async {
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            fs::copy(self.old.path("ca.crt"), self.live("ca.crt")).unwrap();
+        };
+        let ((first, second), ()) = tokio::join!(acquire_both, complete_file);
+        first.release().await.unwrap();
+        second.release().await.unwrap();
+    }
+
     async fn check(&self, url: &str) {
         let client = Client::connect(url).await.unwrap();
         acquire(&client, "a").await.release().await.unwrap();
+
+        self.check_incomplete_ca_file(&client, url).await;
 
         self.renew("app.crt");
         fs::write(self.live("ca.crt"), "").unwrap();

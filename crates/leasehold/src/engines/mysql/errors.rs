@@ -8,7 +8,7 @@ use super::tls::Tls;
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
 #[cfg(feature = "tls")]
-use crate::net::tls::Remedies;
+use crate::net::tls::{Remedies, settings_error};
 use mysql_async::{Error as MyError, ServerError};
 use std::error::Error as StdError;
 use std::fmt;
@@ -186,15 +186,17 @@ fn tls_error(error: &MyError, target: &Target) -> Error {
     // The driver returns this error before the handshake.
     let has_files = tls.is_some_and(Tls::has_files);
     if has_files && matches!(error, MyError::Io(mysql_async::IoError::Tls(_))) {
-        return Error::config(format!(
-            "no TLS with {endpoint}: a client certificate must be X.509 version 3, and the CA file must contain the server certificate's issuer"
-        ));
+        return settings_error(
+            endpoint,
+            "a client certificate must be X.509 version 3, and the CA file must contain the server certificate's issuer",
+        );
     }
 
     if tls.is_some_and(Tls::has_ca_file) && crate::net::tls::is_unsupported_cert(error) {
-        return Error::config(format!(
-            "no TLS with {endpoint}: its certificate must be X.509 version 3, and not self-signed"
-        ));
+        return settings_error(
+            endpoint,
+            "its certificate must be X.509 version 3, and not self-signed",
+        );
     }
 
     let host = "accept any name with ca=FILE&ssl-mode=VERIFY_CA";

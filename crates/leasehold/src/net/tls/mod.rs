@@ -10,7 +10,7 @@ pub(crate) use certificate::X509;
 pub(crate) use identity::{certify, parse_key};
 pub(crate) use renewal::{Pem, Renewable};
 
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::net::{Verify, dial};
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
@@ -262,13 +262,25 @@ pub(crate) fn rejection_error(
         _ => "it does not speak TLS there".to_owned(),
     };
 
-    let error = Error::config(format!("no TLS with {address}: {reason}"));
+    let error = settings_error(address, &reason);
     // The cause is left out for these errors, since rustls prints only Rust type names for them.
     if is_unsupported_cert(cause) {
         error
     } else {
         error.caused_by(dial::root_cause(cause))
     }
+}
+
+const SETTINGS_ERROR_PREFIX: &str = "no TLS with ";
+
+/// Returns the error for a handshake that fails until a certificate or a setting changes.
+pub(crate) fn settings_error(address: &str, reason: &str) -> Error {
+    Error::config(format!("{SETTINGS_ERROR_PREFIX}{address}: {reason}"))
+}
+
+/// True for an error of [`settings_error`].
+pub(crate) fn is_settings_error(error: &Error) -> bool {
+    error.kind() == ErrorKind::Config && error.to_string().contains(SETTINGS_ERROR_PREFIX)
 }
 
 /// True if WebPKI rejects a certificate for its format, regardless of its issuer.

@@ -26,6 +26,7 @@ struct State {
     sleepers: usize,
     /// The connections that are up.
     connections: usize,
+    has_connected: bool,
     /// The calls that wait for those attempts, in arrival order. Each learns whether one succeeded.
     callers: Vec<oneshot::Sender<bool>>,
 }
@@ -40,6 +41,7 @@ impl Activity {
                 access_until: now,
                 sleepers: 0,
                 connections: 0,
+                has_connected: false,
                 callers: Vec::new(),
             }),
             used: Notify::new(),
@@ -93,9 +95,15 @@ impl Activity {
         let mut state = self.state.locked();
         if is_connected {
             state.connections += 1;
+            state.has_connected = true;
         } else {
             state.connections -= 1;
         }
+    }
+
+    /// True if any connection has ever been up.
+    pub(crate) fn has_connected(&self) -> bool {
+        self.state.locked().has_connected
     }
 
     /// Counts a connection as asleep until the result is dropped.

@@ -297,6 +297,8 @@ impl<O: Opener> Reconnector<O> {
                 }
 
                 Err(error) => {
+                    #[cfg(feature = "tls")]
+                    let error = self.retry_certificate_error(error);
                     self.state.send_replace(State::Down(error));
                     drop(sleeper);
                     is_first = false;
@@ -319,6 +321,16 @@ impl<O: Opener> Reconnector<O> {
                 }
             }
         }
+    }
+
+    /// Once the client has connected, its TLS settings are known to be right. A certificate error is
+    /// then an outage, which ends when a file has been written completely or a certificate renewed.
+    #[cfg(feature = "tls")]
+    fn retry_certificate_error(&self, error: Error) -> Error {
+        if self.claims.activity.has_connected() && crate::net::tls::is_settings_error(&error) {
+            return error.with_kind(crate::error::ErrorKind::Unavailable);
+        }
+        error
     }
 
     /// Waits until the client has work. Its calls then wait until the result is dropped.
