@@ -458,6 +458,10 @@ impl RecordStore for SimulatedDatabase {
         self.batcher.load(name).await
     }
 
+    async fn inspect(&self, name: &ResourceName) -> Result<Stored, Error> {
+        self.batcher.inspect(name).await
+    }
+
     async fn list(&self, request: PageRequest<'_>) -> Result<Page, Error> {
         let rows = self
             .query(Statement::List {

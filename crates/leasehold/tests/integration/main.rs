@@ -78,6 +78,8 @@ mod postgres;
 #[cfg(feature = "_servers")]
 mod postgres_standby;
 #[cfg(feature = "_servers")]
+mod read_floods;
+#[cfg(feature = "_servers")]
 mod records;
 #[cfg(feature = "_servers")]
 mod redis;

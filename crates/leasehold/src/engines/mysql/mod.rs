@@ -314,6 +314,10 @@ impl RecordStore for Mysql {
         self.batcher.load(name).await
     }
 
+    async fn inspect(&self, name: &ResourceName) -> Result<Stored, Error> {
+        self.batcher.inspect(name).await
+    }
+
     async fn list(&self, request: PageRequest<'_>) -> Result<Page, Error> {
         let session = MysqlOpener::session(self.batcher.polling_link()).await?;
         match page::read(&session, request).await {

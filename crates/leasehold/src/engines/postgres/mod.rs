@@ -260,6 +260,10 @@ impl RecordStore for Postgres {
         self.batcher.load(name).await
     }
 
+    async fn inspect(&self, name: &ResourceName) -> Result<Stored, Error> {
+        self.batcher.inspect(name).await
+    }
+
     async fn list(&self, request: PageRequest<'_>) -> Result<Page, Error> {
         let min_free_age = request.min_free_age_micros();
         let max_scanned = request.max_scanned as i64;

@@ -15,7 +15,7 @@ pub(super) async fn watch_holders(
     let subscribe_and_read = || async {
         // Subscribe before the read, so that no change between the two is missed.
         let change = locks.store.subscribe(&name).await?;
-        let stored = locks.store.load(&name).await?;
+        let stored = locks.store.inspect(&name).await?;
         Ok((change, locks.inspect(name.clone(), &stored)?))
     };
 

@@ -3,6 +3,7 @@
 //! A listing may have to pass many free records, so its duration says nothing about the store's
 //! health. While it runs, small reads check that the store still responds.
 
+use super::list_pages::ListedPage;
 use super::locks::Locks;
 use crate::engine::{ClaimInfo, Inspection};
 use crate::engines::record::store::PageRequest;
@@ -46,32 +47,44 @@ async fn read_pages(locks: &Locks) -> Result<Vec<Inspection>, Error> {
     let mut inspections = Vec::new();
     let mut next = Some(String::new());
     while let Some(after) = next {
-        let request = PageRequest {
-            after: &after,
-            min_free_age: Duration::MAX,
-            max_records: MAX_PAGE_SIZE,
-            max_scanned: MAX_SCANNED,
-        };
-        let page = locks.store.list(request).await?;
+        let read = read_page(locks, &after);
+        let page = locks.page_reads.share(&after, read).await?;
+        inspections.extend(page.locks);
         next = page.next;
+    }
 
-        for (name, stored) in page
-            .records
-            .iter()
-            .filter(|(_, stored)| !stored.text.is_empty())
-        {
-            // No Leasehold client writes an invalid name.
-            let Ok(name) = ResourceName::stored(name) else {
-                continue;
-            };
-            let lock = locks.inspect(name.clone(), stored);
-            inspections.push(lock.unwrap_or_else(|error| unreadable_lock(name, &error)));
-        }
+    inspections.sort_by(|one, other| one.resource.cmp(&other.resource));
+    Ok(inspections)
+}
+
+async fn read_page(locks: &Locks, after: &str) -> Result<ListedPage, Error> {
+    let request = PageRequest {
+        after,
+        min_free_age: Duration::MAX,
+        max_records: MAX_PAGE_SIZE,
+        max_scanned: MAX_SCANNED,
+    };
+    let page = locks.store.list(request).await?;
+
+    let mut inspections = Vec::new();
+    for (name, stored) in page
+        .records
+        .iter()
+        .filter(|(_, stored)| !stored.text.is_empty())
+    {
+        // No Leasehold client writes an invalid name.
+        let Ok(name) = ResourceName::stored(name) else {
+            continue;
+        };
+        let lock = locks.inspect(name.clone(), stored);
+        inspections.push(lock.unwrap_or_else(|error| unreadable_lock(name, &error)));
     }
 
     inspections.retain(|lock| !lock.holders.is_empty() || !lock.waiters.is_empty());
-    inspections.sort_by(|one, other| one.resource.cmp(&other.resource));
-    Ok(inspections)
+    Ok(ListedPage {
+        locks: inspections,
+        next: page.next,
+    })
 }
 
 /// How `list` shows a record that this version cannot read.
@@ -93,7 +106,7 @@ async fn probe_until_failure(locks: &Locks, deadline: Instant) -> Result<Infalli
     loop {
         let probe = async {
             locks.runtime.sleep(PROBE_INTERVAL).await;
-            locks.store.load(&name).await
+            locks.store.inspect(&name).await
         };
         let response = Runtime::timeout(timeout, probe).await;
         response.unwrap_or_else(|| Err(Error::unanswered()))?;

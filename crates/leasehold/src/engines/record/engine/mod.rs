@@ -20,6 +20,7 @@ mod execute;
 mod follow;
 mod hand_off;
 mod list;
+mod list_pages;
 mod locks;
 mod pauses;
 mod poller;
@@ -221,7 +222,7 @@ impl Engine for RecordEngine {
 
     fn inspect(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<Inspection> {
         self.run(deadline, |shared| async move {
-            let stored = shared.locks.store.load(&resource).await?;
+            let stored = shared.locks.store.inspect(&resource).await?;
             shared.locks.inspect(resource, &stored)
         })
     }

@@ -141,6 +141,11 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
 
     async fn load(&self, name: &ResourceName) -> Result<Stored, Error>;
 
+    /// A load on which no claim depends. A store that queues its requests sends the others first.
+    async fn inspect(&self, name: &ResourceName) -> Result<Stored, Error> {
+        self.load(name).await
+    }
+
     /// Subscribes to the next change of a record, whichever client makes it.
     async fn subscribe(&self, _: &ResourceName) -> Result<NextChange, Error> {
         Err(Error::unsupported(

@@ -184,7 +184,16 @@ impl<D: BatchDatabase> Batcher<D> {
     }
 
     pub(crate) async fn load(self: &Arc<Self>, name: &ResourceName) -> Result<Stored, Error> {
-        match self.execute(Statement::load(name)).await? {
+        self.read(Statement::load(name)).await
+    }
+
+    /// Like [`Batcher::load`], but lets the statements of claims go first.
+    pub(crate) async fn inspect(self: &Arc<Self>, name: &ResourceName) -> Result<Stored, Error> {
+        self.read(Statement::inspect(name)).await
+    }
+
+    async fn read(self: &Arc<Self>, load: Statement) -> Result<Stored, Error> {
+        match self.execute(load).await? {
             Write::Conflict(stored) | Write::Appended(stored) => Ok(stored),
             Write::Done(_) => unreachable!("a load writes nothing"),
         }
@@ -318,7 +327,7 @@ impl<D: BatchDatabase> Batcher<D> {
     /// statement may wait for its row there. `Blocking` is the class of creates that can block.
     /// Opens connection 1 once the client uses several locks.
     fn roles(&self) -> [Role; MAX_CONNECTIONS] {
-        use Class::{Blocking, Ordinary, Renewal};
+        use Class::{Blocking, Inspection, Ordinary, Renewal};
 
         let mut roles = [Role::default(); MAX_CONNECTIONS];
         let main = self.main_connection();
@@ -327,7 +336,7 @@ impl<D: BatchDatabase> Batcher<D> {
         // A statement that waits for its row would delay the renewals of all other locks, so the
         // main connection may only wait while the client uses a single lock.
         roles[main] = Role {
-            classes: &[Renewal, Ordinary, Blocking],
+            classes: &[Renewal, Ordinary, Blocking, Inspection],
             may_wait: !has_many,
         };
 
@@ -338,11 +347,11 @@ impl<D: BatchDatabase> Batcher<D> {
         // Connection 1 takes over the creates if they can block. Otherwise it shares the ordinary
         // statements with the main connection.
         if main == 0 && self.links.get_or_open(1).is_open() {
-            roles[0].classes = &[Renewal, Ordinary];
+            roles[0].classes = &[Renewal, Ordinary, Inspection];
             roles[1].classes = if D::CREATES_CAN_BLOCK {
                 &[Blocking]
             } else {
-                &[Ordinary]
+                &[Ordinary, Inspection]
             };
         }
 

@@ -22,6 +22,9 @@ pub(crate) const MAX_BATCH_SIZE: usize = 256;
 /// Renewals leave some room, so that releases get through while thousands of locks are renewed.
 const MAX_RENEWALS_PER_BATCH: usize = MAX_BATCH_SIZE - 32;
 
+/// How many inspections go first in a batch, after the previous one has left them waiting.
+const MAX_OVERDUE_INSPECTIONS: usize = 32;
+
 /// The maximum size of the names and records in a batch of several statements. Its SQL may be much
 /// larger. If that exceeds a limit of the server, the batch is [split](Queue::split).
 pub(super) const MAX_BATCH_BYTES: usize = 256 * 1024;
@@ -45,12 +48,16 @@ pub(super) enum Response {
 /// The statements of one class share a queue. A batch is filled in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Class {
-    /// Any statement for a lock that is being renewed.
+    /// Any statement of a claim for a lock that is being renewed.
     Renewal,
     Ordinary,
     /// A create in a database where it can block even in a batch.
     Blocking,
+    /// A load for `inspect`, `list` or a watch.
+    Inspection,
 }
+
+const CLASS_COUNT: usize = 4;
 
 /// Which statements a connection may send. `Batcher::roles` assigns the roles.
 ///
@@ -80,7 +87,7 @@ enum Activity {
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     creates_can_block: bool,
-    by_class: [VecDeque<Pending>; 3],
+    by_class: [VecDeque<Pending>; CLASS_COUNT],
     /// A skipped statement that runs alone next, and waits for its row.
     solo: Option<Pending>,
     /// The locks with a pending renewal. All their statements are in the class `Renewal`, since the
@@ -96,7 +103,10 @@ pub(super) struct Queue {
     /// reach this size, so a smaller one may wait for more statements.
     expected_size: usize,
     /// For each class, the value of `finished` when an idle connection first postponed it.
-    postponed_since: [Option<u64>; 3],
+    postponed_since: [Option<u64>; CLASS_COUNT],
+    /// True if some inspections go first in the next batch. They would otherwise starve behind full
+    /// batches, or behind the writes of the lock that they read.
+    has_overdue_inspections: bool,
 }
 
 impl Queue {
@@ -137,7 +147,9 @@ impl Queue {
     }
 
     fn queue_of(&mut self, statement: &Statement) -> &mut VecDeque<Pending> {
-        let class = if self.renewing.contains(&statement.name) {
+        let class = if statement.is_inspection {
+            Class::Inspection
+        } else if self.renewing.contains(&statement.name) {
             Class::Renewal
         } else if self.creates_can_block && statement.kind == StatementKind::Create {
             Class::Blocking
@@ -164,7 +176,7 @@ impl Queue {
             return;
         }
 
-        let [renewals, others @ ..] = &mut self.by_class;
+        let [renewals, others @ .., _inspections] = &mut self.by_class;
         for queue in others {
             while let Some(index) = queue
                 .iter()
@@ -239,16 +251,23 @@ impl Queue {
         let max_bytes = max_bytes.min(MAX_BATCH_BYTES);
         let mut batch = Batch::new(connection, max_bytes);
 
+        let may_inspect = role.classes.contains(&Class::Inspection);
+        if may_inspect && self.has_overdue_inspections {
+            let inspections = &mut self.by_class[Class::Inspection as usize];
+            batch.fill(inspections, &mut self.writing, MAX_OVERDUE_INSPECTIONS);
+        }
+        let has_overdue = !batch.members.is_empty();
+
         // A statement that waits for its row blocks the connection, so renewals go first.
         let has_renewals = role.classes.contains(&Class::Renewal)
             && !self.by_class[Class::Renewal as usize].is_empty();
-        if role.may_wait && !has_renewals {
+        if role.may_wait && !has_renewals && !has_overdue {
             let mut solo = VecDeque::from_iter(self.solo.take());
             batch.fill(&mut solo, &mut self.writing, 1);
             self.solo = solo.pop_front();
         }
 
-        if batch.members.is_empty() {
+        if batch.members.is_empty() || has_overdue {
             for class in role.classes {
                 let is_renewal = *class == Class::Renewal;
                 let limit = if is_renewal {
@@ -263,6 +282,12 @@ impl Queue {
                 );
                 self.postponed_since[*class as usize] = None;
             }
+        }
+
+        // Inspections never go first twice in a row, so they delay a write by one batch at most.
+        if may_inspect {
+            let are_waiting = !self.by_class[Class::Inspection as usize].is_empty();
+            self.has_overdue_inspections = are_waiting && !has_overdue;
         }
 
         let is_renewal = |pending: &Pending| self.renewing.contains(&pending.statement.name);
@@ -385,7 +410,12 @@ mod tests {
     use super::*;
 
     const ALL_CLASSES: Role = Role {
-        classes: &[Class::Renewal, Class::Ordinary, Class::Blocking],
+        classes: &[
+            Class::Renewal,
+            Class::Ordinary,
+            Class::Blocking,
+            Class::Inspection,
+        ],
         may_wait: false,
     };
 
@@ -410,6 +440,26 @@ mod tests {
         fn write(&mut self, lock: &str, text: &str) {
             let pending = self.pending(lock, text);
             self.queue.push(pending);
+        }
+
+        fn inspect(&mut self, lock: &str) {
+            let mut pending = self.pending(lock, "");
+            pending.statement = Statement::inspect(&name(lock));
+            self.queue.push(pending);
+        }
+
+        /// Sends a batch of at most this size. Returns its numbers of writes and of inspections.
+        fn send(&mut self, max_bytes: usize) -> [usize; 2] {
+            let role = Role {
+                may_wait: true,
+                ..ALL_CLASSES
+            };
+            let batch = self.queue.take_batch(0, role, max_bytes);
+            self.queue.finish(0);
+
+            let writes = batch.iter().filter(|pending| pending.statement.is_write());
+            let writes = writes.count();
+            [writes, batch.len() - writes]
         }
 
         fn take_texts(&mut self, connection: usize) -> Vec<String> {
@@ -452,6 +502,46 @@ mod tests {
         fixture.write("released", "release");
 
         assert_eq!(fixture.take_texts(0).last().unwrap(), "release");
+    }
+
+    #[test]
+    fn write_waits_for_at_most_one_batch_of_inspections() {
+        for max_bytes in [0, MAX_BATCH_BYTES] {
+            for (lock, earlier_batches) in [("a", 0), ("a", 1), ("b", 1), ("a", 2)] {
+                let mut fixture = Fixture::default();
+                (0..2000).for_each(|_| fixture.inspect("a"));
+                for _ in 0..earlier_batches {
+                    fixture.send(max_bytes);
+                }
+                fixture.write(lock, "renewal");
+                fixture.queue.promote(&name(lock));
+
+                let [first, second] = [(); 2].map(|()| fixture.send(max_bytes)[0]);
+
+                assert_eq!(first + second, 1, "{lock}, {earlier_batches}, {max_bytes}");
+            }
+        }
+    }
+
+    #[test]
+    fn inspection_waits_for_at_most_one_batch_of_writes() {
+        let floods: [fn(&mut Fixture); 3] = [
+            |fixture| (0..1000).for_each(|number| fixture.write(&number.to_string(), "")),
+            |fixture| fixture.write("a", ""),
+            |fixture| fixture.queue.solo = Some(fixture.pending("b", "")),
+        ];
+
+        for flood in floods {
+            let mut fixture = Fixture::default();
+            fixture.inspect("a");
+
+            let [first, second] = [(); 2].map(|()| {
+                flood(&mut fixture);
+                fixture.send(MAX_BATCH_BYTES)[1]
+            });
+
+            assert_eq!([first, second], [0, 1]);
+        }
     }
 
     #[test]

@@ -25,6 +25,8 @@ pub(crate) struct Statement {
     /// The queue entry that a create appends if the lock is not free.
     pub(crate) entry: String,
     pub(crate) notifications: Vec<Notification>,
+    /// True for a load on which no claim depends.
+    pub(crate) is_inspection: bool,
 }
 
 /// The method of `RecordStore` that a statement stands for.
@@ -44,6 +46,13 @@ impl Statement {
         Statement {
             kind: StatementKind::Load,
             ..Statement::swap(name, Change::new(0, ""))
+        }
+    }
+
+    pub(super) fn inspect(name: &ResourceName) -> Statement {
+        Statement {
+            is_inspection: true,
+            ..Statement::load(name)
         }
     }
 
@@ -81,6 +90,7 @@ impl Statement {
             text: change.text.to_owned(),
             entry: String::new(),
             notifications: change.notifications.to_vec(),
+            is_inspection: false,
         }
     }
 
