@@ -2,6 +2,8 @@
 
 mod builder;
 mod cli_support;
+#[cfg(all(test, unix, feature = "_servers"))]
+mod tests;
 
 pub use builder::ClientBuilder;
 

@@ -151,3 +151,28 @@ async fn client_with_work_reconnects_without_a_call() {
 
     join_all(databases.iter().map(assert_work_reconnects)).await;
 }
+
+/// Longer than MySQL's pings go on.
+const LONG_IDLE_TIME: Duration = Duration::from_secs(330);
+
+async fn assert_forgotten_connections_are_replaced(database: &Database) {
+    let (proxy, client) = used_client(database, "a").await;
+    sleep(LONG_IDLE_TIME).await;
+
+    proxy.forget_connections();
+
+    assert!(mutex(&client, "a").try_acquire().await.unwrap().is_some());
+}
+
+#[tokio::test]
+#[ignore = "run by `cargo xtask test --long`"]
+async fn call_succeeds_after_a_nat_forgot_the_connections() {
+    let databases = [Database::postgres(), Database::pooled(), Database::mysql()];
+
+    join_all(
+        databases
+            .iter()
+            .map(assert_forgotten_connections_are_replaced),
+    )
+    .await;
+}

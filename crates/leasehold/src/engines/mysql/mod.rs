@@ -420,6 +420,10 @@ impl Opener for MysqlOpener {
         ))
     }
 
+    async fn responds(session: &Session) -> bool {
+        session.ping().await
+    }
+
     fn endpoint(&self) -> String {
         self.target.endpoint.clone()
     }

@@ -54,6 +54,7 @@ type Request = (Query, oneshot::Sender<Results>);
 enum Query {
     Prepared(String, Vec<Value>),
     Script(Vec<String>),
+    Ping,
 }
 
 /// An upper bound on the bytes that frame a request, and each of its statements or values.
@@ -73,6 +74,7 @@ impl Query {
             Query::Script(statements) => {
                 statements.iter().map(|sql| FRAMING_SIZE + sql.len()).sum()
             }
+            Query::Ping => 0,
         };
         FRAMING_SIZE + content
     }
@@ -126,6 +128,11 @@ impl Session {
     /// Runs statements in one round trip, and returns a result for each. Each commits by itself.
     pub(super) async fn run_script(&self, statements: Vec<String>) -> Results {
         self.send(Query::Script(statements)).await
+    }
+
+    /// True if the server responds to a ping.
+    pub(super) async fn ping(&self) -> bool {
+        self.send(Query::Ping).await.is_ok()
     }
 
     /// A query that was sent runs to completion even if the caller gives up, since other locks
@@ -269,6 +276,7 @@ impl Connection {
                 rows.map(|rows| results.push(QueryResult { rows }))
             }
             Query::Script(statements) => self.execute_script(&statements, &mut results).await,
+            Query::Ping => self.conn.ping().await,
         };
 
         let is_usable = !outcome.as_ref().is_err_and(errors::needs_reconnect);

@@ -361,6 +361,10 @@ impl Opener for PgOpener {
         Ok((prepared?, io))
     }
 
+    async fn responds(session: &Session) -> bool {
+        session.query("SELECT 1", &[]).await.is_ok()
+    }
+
     fn endpoint(&self) -> String {
         self.target.endpoints()
     }

@@ -1,7 +1,8 @@
 //! Tracks whether a client has work, so that an idle one lets its database sleep.
 //!
 //! A database that scales to zero closes its connections, and starts again at the next one. So a
-//! connection that an idle client has lost is *asleep*: it is reopened only at the next call.
+//! connection that an idle client has lost is *asleep*: it is reopened only at the next call. So is
+//! an open one that has long been unused, which the next call checks first.
 
 use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::Instant;

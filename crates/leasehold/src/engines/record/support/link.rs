@@ -3,13 +3,15 @@
 //! A store provides an `Opener`, which makes one connection. A `Link` runs it in a background task,
 //! hands out the current session, and opens a new one whenever the connection ends. The links of
 //! a SQL database do so only while the client has work, since a connection wakes a database that
-//! has scaled to zero.
+//! has scaled to zero. After a long time without work, they also check a connection that is still
+//! open before they use it again.
 
 use crate::engines::record::claims::{Claims, Sleeper};
 use crate::error::Error;
 use crate::net::dial;
 use crate::runtime::Runtime;
 use futures_util::future::{Either, select};
+use std::future::pending;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock};
@@ -27,6 +29,19 @@ const MAX_HOLDER_DELAY: Duration = Duration::from_millis(100);
 
 /// A client counts as idle after this time without work. A watch reads more often than that.
 const IDLE_DELAY: Duration = Duration::from_secs(5);
+
+/// After this time without work, a connection sleeps although it is open, and is checked on waking.
+/// A NAT may forget a silent connection after four minutes, and TCP keepalives do not prevent that
+/// if they end at a local proxy. Unit tests cannot wait that long.
+const CHECK_DELAY: Duration = if cfg!(test) {
+    IDLE_DELAY
+} else {
+    Duration::from_secs(180)
+};
+
+/// How long the check may take. A call waits this long for a dead connection, but replacing a live
+/// one needs a password that may have expired.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Drives a connection's I/O. It completes when the connection ends, and closes it when dropped.
 pub(crate) type IoTask = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -50,6 +65,11 @@ pub(crate) trait Opener: Send + Sync + 'static {
     fn open(
         self: &Arc<Self>,
     ) -> impl Future<Output = Result<(Self::Session, IoTask), Error>> + Send;
+
+    /// Sends a request without effect on a connection that has slept. True if it succeeds.
+    fn responds(_: &Self::Session) -> impl Future<Output = bool> + Send {
+        async { true }
+    }
 
     /// The store's address, for messages.
     fn endpoint(&self) -> String;
@@ -80,7 +100,7 @@ enum WhenIdle {
 
 #[derive(Debug)]
 enum State<S> {
-    /// An attempt is under way, or starts with the next request.
+    /// An attempt or a check is under way, or starts with the next request.
     Opening,
     Up(Arc<S>),
     /// The last attempt failed, and will be retried.
@@ -258,9 +278,10 @@ impl<O: Opener> Reconnector<O> {
     async fn reconnect_loop(&self) {
         let mut delay = RETRY_DELAYS[0];
         let mut is_first = true;
+        let mut sleeper = None;
 
         loop {
-            let sleeper = self.sleep_while_idle().await;
+            self.sleep_while_idle(&mut sleeper).await;
             let opened =
                 dial::with_stall_timeout(&self.runtime, STEP_TIMEOUT, self.opener.open()).await;
             let has_timed_out = opened.is_none();
@@ -269,9 +290,8 @@ impl<O: Opener> Reconnector<O> {
 
             match opened.unwrap_or_else(|| Err(timed_out())) {
                 Ok((session, io_task)) => {
-                    self.state.send_replace(State::Up(Arc::new(session)));
-                    self.claims.activity.set_connected(true);
-                    drop(sleeper);
+                    let session = Arc::new(session);
+                    self.set_up(&session, &mut sleeper);
 
                     // Make the claims repeat their requests. None is still pending on the old
                     // connection: those failed when it ended.
@@ -282,16 +302,14 @@ impl<O: Opener> Reconnector<O> {
                     is_first = false;
 
                     let opened_at = self.runtime.now();
-                    self.serve(io_task).await;
-                    self.claims.activity.set_connected(false);
-                    self.state.send_replace(State::Opening);
+                    self.serve(&session, io_task, &mut sleeper).await;
 
                     let uptime = self.runtime.now().since(opened_at);
                     // The end of an established connection may be an outage, after which all
                     // clients reconnect at once. Servers limit connections, so a client without a
                     // lock lets the holders go first.
                     let yields = uptime > RETRY_DELAYS[1] && !self.claims.holds_any_lock();
-                    if yields && !self.may_sleep() {
+                    if yields && sleeper.is_none() && !self.may_sleep() {
                         self.sleep_jittered(MAX_HOLDER_DELAY * 2).await;
                     }
                 }
@@ -300,7 +318,7 @@ impl<O: Opener> Reconnector<O> {
                     #[cfg(feature = "tls")]
                     let error = self.retry_certificate_error(error);
                     self.state.send_replace(State::Down(error));
-                    drop(sleeper);
+                    sleeper = None;
                     is_first = false;
 
                     let is_holder = self.claims.holds_any_lock();
@@ -333,17 +351,23 @@ impl<O: Opener> Reconnector<O> {
         error
     }
 
-    /// Waits until the client has work. Its calls then wait until the result is dropped.
-    async fn sleep_while_idle(&self) -> Option<Sleeper<'_>> {
+    /// Hands out the session, also to the calls that wait for `sleeper`.
+    fn set_up(&self, session: &Arc<O::Session>, sleeper: &mut Option<Sleeper<'_>>) {
+        self.state.send_replace(State::Up(Arc::clone(session)));
+        self.claims.activity.set_connected(true);
+        *sleeper = None;
+    }
+
+    /// Waits until the client has work. Its calls then wait until `sleeper` is cleared.
+    async fn sleep_while_idle<'a>(&'a self, sleeper: &mut Option<Sleeper<'a>>) {
         if !self.may_sleep() {
-            return None;
+            return;
         }
 
         // The next request must wait for a new attempt, and not get the error of an old one.
-        let sleeper = self.claims.activity.add_sleeper();
+        let sleeper = sleeper.get_or_insert_with(|| self.claims.activity.add_sleeper());
         self.state.send_replace(State::Opening);
         sleeper.sleep_while(|| self.may_sleep()).await;
-        Some(sleeper)
     }
 
     fn may_sleep(&self) -> bool {
@@ -359,8 +383,52 @@ impl<O: Opener> Reconnector<O> {
         self.runtime.sleep(duration.mul_f64(factor)).await;
     }
 
-    /// Runs until the connection ends, or a reconnect is requested.
-    async fn serve(&self, io_task: IoTask) {
-        select(io_task, pin!(self.signals.reconnect.notified())).await;
+    /// Runs until the connection ends or fails its check, or a reconnect is requested. If it was
+    /// asleep then, `sleeper` stays set, so that calls go on to wait for its replacement.
+    async fn serve<'a>(
+        &'a self,
+        session: &Arc<O::Session>,
+        io_task: IoTask,
+        sleeper: &mut Option<Sleeper<'a>>,
+    ) {
+        let reconnect = pin!(self.signals.reconnect.notified());
+        let ended = select(io_task, reconnect);
+        drive(self.check_after_each_sleep(session, sleeper), ended).await;
+
+        if sleeper.is_none() {
+            self.claims.activity.set_connected(false);
+            self.state.send_replace(State::Opening);
+        }
+    }
+
+    /// Lets an open connection sleep while the client is idle. Returns if it fails its check.
+    async fn check_after_each_sleep<'a>(
+        &'a self,
+        session: &Arc<O::Session>,
+        sleeper: &mut Option<Sleeper<'a>>,
+    ) {
+        if self.when_idle == WhenIdle::Reconnect {
+            return pending().await;
+        }
+
+        loop {
+            let remaining = CHECK_DELAY.saturating_sub(self.claims.idle_time());
+            if !remaining.is_zero() {
+                self.runtime.sleep(remaining).await;
+                continue;
+            }
+
+            // The sleeper comes first, since a call that finds neither it nor a connection would
+            // not wait.
+            let asleep = sleeper.insert(self.claims.activity.add_sleeper());
+            self.state.send_replace(State::Opening);
+            self.claims.activity.set_connected(false);
+            asleep.sleep_while(|| self.may_sleep()).await;
+
+            if Runtime::timeout(CHECK_TIMEOUT, O::responds(session)).await != Some(true) {
+                return;
+            }
+            self.set_up(session, sleeper);
+        }
     }
 }
