@@ -3,7 +3,7 @@
 mod builder;
 mod cli_support;
 #[cfg(all(test, unix, feature = "_servers"))]
-mod tests;
+mod idle_connections;
 
 pub use builder::ClientBuilder;
 
