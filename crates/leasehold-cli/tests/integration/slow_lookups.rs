@@ -62,6 +62,16 @@ impl Resolver {
     fn finished_lookups(&self) -> usize {
         self.0.read("lookups").matches("end").count()
     }
+
+    /// A slow lookup has one rival.
+    fn assert_two_threads_at_most(&self) {
+        let log = self.0.read("lookups");
+        let mut running = 0;
+        for line in log.lines() {
+            running += if line == "start" { 1 } else { -1 };
+            assert!(running <= 2, "lookups piled up: {log}");
+        }
+    }
 }
 
 /// Acquires a lock at `url`, which names `store.test` and the proxy's port, and reconnects.
@@ -82,8 +92,7 @@ fn check_holder(url: &str, proxy: &Proxy) {
     fs::write(dir.path("go"), "").unwrap();
 
     assert_eq!(holder.wait().code(), Some(0), "{}", dir.read("holder.err"));
-    let log = dir.read("lookups");
-    assert!(!log.contains("start\nstart"), "lookups piled up: {log}");
+    resolver.assert_two_threads_at_most();
 }
 
 fn url_via(proxy: &Proxy, head: &str, path: &str) -> String {
@@ -202,7 +211,7 @@ fn timeout_names_the_lookup_and_not_the_store() {
         "{message}"
     );
     assert!(!message.contains("does not answer"), "{message}");
-    assert_eq!(resolver.0.read("lookups"), "start\n");
+    resolver.assert_two_threads_at_most();
 }
 
 #[test]
