@@ -1,5 +1,6 @@
 //! The error type, whose kinds indicate how to react.
 
+use crate::runtime::lookup::slow_lookup_of_driver;
 use leasehold_core::{NameError, PolicyError, RequestError, ResourceName};
 use std::error::Error as StdError;
 use std::fmt;
@@ -103,6 +104,11 @@ impl Error {
     /// transient afterwards. See [`Error::after_connect`].
     pub(crate) fn unexpected_reply(message: impl Into<String>) -> Error {
         Error::unsupported(message).with_unknown_outcome()
+    }
+
+    /// A timeout whose cause is the pending lookup that `lookup` describes.
+    pub(crate) fn slow_lookup(lookup: &str) -> Error {
+        Error::unavailable(format!("no response in time, and {lookup}"))
     }
 
     /// Makes an unexpected reply retryable. The store has already served this client, so the likely
@@ -266,11 +272,11 @@ impl RequestError for Error {
     }
 
     fn unanswered() -> Error {
-        let message = crate::runtime::slow_lookup().map_or_else(
-            || "the store did not answer in time".to_owned(),
-            |lookup| format!("no response in time, and {lookup}"),
-        );
-        Error::unavailable(message).with_unknown_outcome()
+        let error = match slow_lookup_of_driver() {
+            Some(lookup) => Error::slow_lookup(&lookup),
+            None => Error::unavailable("the store did not answer in time"),
+        };
+        error.with_unknown_outcome()
     }
 
     fn overloaded() -> Error {

@@ -80,9 +80,8 @@ pub fn of_rust_group(name: &str) -> Needs {
         "kubernetes" | "kubernetes_config" => &[&[Kubernetes]],
         "clouds" => &[&CLOUD_STORES, &[Faketime]],
 
-        "credentials" | "fallback" | "floods" | "records" | "rivals" | "top" | "urls" => {
-            &[&DEBIAN_STORES]
-        }
+        "credentials" | "fallback" | "floods" | "records" | "rivals" | "slow_names" | "top"
+        | "urls" => &[&DEBIAN_STORES],
         "ageing" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Faketime]],
         "tls" => &[&DEBIAN_STORES, &[Openssl]],
         "tls_renewal" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Nginx, Openssl]],

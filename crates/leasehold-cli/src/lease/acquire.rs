@@ -20,6 +20,7 @@ use crate::store::client::disconnect;
 use crate::store::notices::MAX_NOTICES;
 use crate::store::outages::OutageReporter;
 use crate::store::unreached::UnreachedWarning;
+use leasehold::runtime::slow_lookup;
 use leasehold::{
     Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, EventKind, Guard, HoldPolicy,
     Inspection, Instant, LockEvent, Notice, Observer,
@@ -313,7 +314,8 @@ impl<'a> LockClient<'a> {
 
     /// Returns the fault for a store that did not respond before the timeout.
     pub fn timeout_fault(&self, name: &str) -> Fault {
-        let message = format!("{name} was not granted: {}", self.store.silence_reason());
+        let reason = self.store.silence_reason(slow_lookup());
+        let message = format!("{name} was not granted: {reason}");
         Fault {
             code: exit::UNAVAILABLE,
             message,

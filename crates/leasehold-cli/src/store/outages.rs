@@ -3,7 +3,6 @@
 use crate::output::stderr::print_message;
 use crate::store::Store;
 use leasehold::Error;
-use leasehold::runtime::slow_lookup;
 use std::error::Error as _;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -46,9 +45,10 @@ impl OutageReporter {
 }
 
 impl Store {
-    /// Explains why there is neither a response nor an error.
-    pub fn silence_reason(&self) -> String {
-        slow_lookup().unwrap_or_else(|| format!("{} does not answer", self.title()))
+    /// Explains why there is neither a response nor an error. `slow_lookup` describes the pending
+    /// lookup of one of this store's names.
+    pub fn silence_reason(&self, slow_lookup: Option<String>) -> String {
+        slow_lookup.unwrap_or_else(|| format!("{} does not answer", self.title()))
     }
 }
 

@@ -7,7 +7,7 @@ use crate::engines::{self, FallbackOptions, fallback::Fallback};
 use crate::error::Error;
 use crate::lock::session::ClientSession;
 use crate::observers::observer::Observer;
-use crate::runtime::Runtime;
+use crate::runtime::{ClientLookups, Runtime};
 use crate::url::{CredentialSource, Credentials, Provider, Scheme, Url, clean_url};
 use leasehold_core::Timing;
 use std::error::Error as StdError;
@@ -29,6 +29,7 @@ pub struct ClientBuilder {
     fallback: Option<Fallback>,
     read_only: bool,
     credentials: Option<Provider>,
+    lookups: Option<ClientLookups>,
 }
 
 impl ClientBuilder {
@@ -62,6 +63,14 @@ impl ClientBuilder {
     /// share one.
     pub fn observer(mut self, observer: Arc<dyn Observer>) -> ClientBuilder {
         self.observers.push(observer);
+        self
+    }
+
+    /// Records the client's lookups of host names in `lookups`. For the agent, which explains a
+    /// timeout while the client is still connecting.
+    #[doc(hidden)]
+    pub fn lookups(mut self, lookups: ClientLookups) -> ClientBuilder {
+        self.lookups = Some(lookups);
         self
     }
 
@@ -223,7 +232,8 @@ impl ClientBuilder {
             Error::unavailable("cannot create more threads or open more files").caused_by(error)
         };
         driver::start_threads().map_err(os_error)?;
-        let runtime = Runtime::with_thread("leasehold-driver").map_err(os_error)?;
+        let lookups = self.lookups.unwrap_or_default();
+        let runtime = Runtime::with_lookups("leasehold-driver", lookups).map_err(os_error)?;
 
         let router = EventRouter::default();
         let mut client_info = ClientInfo::this_process(self.label);

@@ -23,7 +23,7 @@ impl Driver {
     /// Sends a renewal and waits for its reply.
     pub(crate) async fn renew(&self, request: Request) -> Result<RenewReply, Error> {
         let resource = request.resource.clone();
-        self.wake().await;
+        self.wake().await?;
         let reply = self.call(RENEW_TIMEOUT, |deadline| {
             self.replies.renew(
                 &*self.engine,

@@ -4,17 +4,46 @@
 //! counts from when its request was sent, so the connection has to come first.
 
 use super::{Driver, WaitLimit};
+use crate::engine::EngineFuture;
+use crate::error::Error;
+use futures_util::future::{Either, select};
+use std::pin::pin;
 use std::time::Duration;
 
 /// After reconnecting, a wait keeps at least this much time, so that its first request can complete.
 const MIN_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a call with a shorter timeout waits for the store's name. A lookup takes 5 s while the
+/// first name server is down.
+const MIN_LOOKUP_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// Once that time is over, a call checks this often whether it is waiting for a name.
+const LOOKUP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Ends an acquire at once, and as any other timeout does, so that observers learn of it.
+const EXPIRED_WAIT: WaitLimit = WaitLimit::For(Duration::from_millis(1));
+
+enum Wakeup {
+    Connected,
+    Failed,
+    /// The attempt continues, but still waits for the lookup that this describes.
+    SlowLookup(String),
+}
+
 impl Driver {
-    /// Waits for one attempt to connect, if the engine has let its connection sleep. The request
-    /// that follows reports a failure.
-    pub(crate) async fn wake(&self) {
-        if let Some(attempt) = self.engine.wake() {
-            let _ = attempt.await;
+    /// Waits for one attempt to connect, if the engine has let its connection sleep. If that fails,
+    /// the request that follows reports the cause.
+    ///
+    /// # Errors
+    /// Unavailable if the lookup of the store's name takes too long.
+    pub(crate) async fn wake(&self) -> Result<(), Error> {
+        let Some(attempt) = self.engine.wake() else {
+            return Ok(());
+        };
+
+        match self.await_wakeup(attempt, Duration::ZERO).await {
+            Wakeup::Connected | Wakeup::Failed => Ok(()),
+            Wakeup::SlowLookup(lookup) => Err(Error::slow_lookup(&lookup)),
         }
     }
 
@@ -23,23 +52,47 @@ impl Driver {
         let Some(attempt) = self.engine.wake() else {
             return limit;
         };
+        let timeout = match limit {
+            WaitLimit::Once => Duration::ZERO,
+            WaitLimit::For(timeout) | WaitLimit::Probe(timeout) => timeout,
+            WaitLimit::Forever => {
+                let _ = attempt.await;
+                return limit;
+            }
+        };
 
         let started = self.runtime.now();
-        let min_timeout = match attempt.await {
-            Ok(()) => MIN_WAIT_TIMEOUT,
-            Err(_) => Duration::ZERO,
+        let min_timeout = match self.await_wakeup(attempt, timeout).await {
+            Wakeup::Connected => MIN_WAIT_TIMEOUT,
+            Wakeup::Failed => Duration::ZERO,
+            Wakeup::SlowLookup(_) => return EXPIRED_WAIT,
         };
         let elapsed = self.runtime.now().since(started);
 
-        let rest = |timeout: Duration| {
-            timeout
-                .saturating_sub(elapsed)
-                .max(timeout.min(min_timeout))
-        };
+        let rest = timeout
+            .saturating_sub(elapsed)
+            .max(timeout.min(min_timeout));
         match limit {
-            WaitLimit::For(timeout) => WaitLimit::For(rest(timeout)),
-            WaitLimit::Probe(timeout) => WaitLimit::Probe(rest(timeout)),
+            WaitLimit::For(_) => WaitLimit::For(rest),
+            WaitLimit::Probe(_) => WaitLimit::Probe(rest),
             WaitLimit::Once | WaitLimit::Forever => limit,
+        }
+    }
+
+    /// The call's `timeout` limits only the wait for a name, and not that for a waking database.
+    async fn await_wakeup(&self, mut attempt: EngineFuture<()>, timeout: Duration) -> Wakeup {
+        let mut delay = timeout.max(MIN_LOOKUP_TIMEOUT);
+        loop {
+            match select(&mut attempt, pin!(self.runtime.sleep_anywhere(delay))).await {
+                Either::Left((Ok(()), _)) => return Wakeup::Connected,
+                Either::Left((Err(_), _)) => return Wakeup::Failed,
+                Either::Right(_) => {}
+            }
+
+            if let Some(lookup) = self.runtime.lookups().describe_slow() {
+                return Wakeup::SlowLookup(lookup);
+            }
+            delay = LOOKUP_CHECK_INTERVAL;
         }
     }
 }

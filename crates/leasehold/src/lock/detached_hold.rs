@@ -291,7 +291,7 @@ impl DetachedHold {
             Operation::Release(mode),
         );
 
-        driver.wake().await;
+        driver.wake().await?;
         let reply = driver.call(RELEASE_TIMEOUT, |deadline| {
             driver.replies().release(
                 &**driver.engine(),

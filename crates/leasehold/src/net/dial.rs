@@ -1,7 +1,7 @@
 //! Connects to hosts with several addresses, some of which may not respond.
 
 use crate::error::Error;
-use crate::runtime::{Runtime, lookup};
+use crate::runtime::{ClientLookups, Runtime, lookup};
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
@@ -53,17 +53,24 @@ pub(crate) async fn resolve(
     host: &str,
     port: u16,
 ) -> io::Result<Vec<SocketAddr>> {
-    let mut lookup = pin!(addresses_of(host));
+    let with_port = |mut addresses: Vec<SocketAddr>| {
+        for address in &mut addresses {
+            address.set_port(port);
+        }
+        addresses
+    };
+    if let Some(addresses) = fixed_addresses(host) {
+        return Ok(with_port(addresses));
+    }
 
+    let lookup = runtime.lookups().join(host)?;
+    let mut found = pin!(lookup.addresses());
     for _ in 0..LOOKUP_TIMEOUT.as_millis() / PROGRESS_INTERVAL.as_millis() {
         let tick = pin!(runtime.sleep_anywhere(PROGRESS_INTERVAL));
-        if let Either::Left((found, _)) = select(&mut lookup, tick).await {
-            let mut addresses = found?;
-            addresses
-                .iter_mut()
-                .for_each(|address| address.set_port(port));
-            return Ok(addresses);
+        if let Either::Left((addresses, _)) = select(&mut found, tick).await {
+            return addresses.map(with_port);
         }
+        lookup.start_rival_if_due();
     }
 
     Err(io::Error::new(
@@ -72,21 +79,33 @@ pub(crate) async fn resolve(
     ))
 }
 
-/// Like [`resolve`], but without a timeout, and with the port 0.
-pub(super) async fn addresses_of(host: &str) -> io::Result<Vec<SocketAddr>> {
+/// Like [`resolve`], but without a timeout, and with the port 0. A slow lookup gets its rival only
+/// from the next call.
+pub(super) async fn addresses_of(
+    lookups: &ClientLookups,
+    host: &str,
+) -> io::Result<Vec<SocketAddr>> {
+    match fixed_addresses(host) {
+        Some(addresses) => Ok(addresses),
+        None => lookups.join(host)?.addresses().await,
+    }
+}
+
+/// Returns the addresses of a host that needs no lookup, with the port 0.
+fn fixed_addresses(host: &str) -> Option<Vec<SocketAddr>> {
     if let Ok(address) = host.parse::<IpAddr>() {
-        return Ok(vec![(address, 0).into()]);
+        return Some(vec![(address, 0).into()]);
     }
 
     // Without `/etc/hosts`, as in an empty container image, musl would wait for a name server.
     if host.eq_ignore_ascii_case("localhost") && !Path::new("/etc/hosts").exists() {
-        return Ok(vec![
+        return Some(vec![
             (Ipv4Addr::LOCALHOST, 0).into(),
             (Ipv6Addr::LOCALHOST, 0).into(),
         ]);
     }
 
-    lookup::look_up(host).await
+    None
 }
 
 /// Connects to one address.

@@ -2,6 +2,7 @@
 
 pub(crate) mod dial;
 pub(crate) mod file;
+pub(crate) mod hosts;
 #[cfg(any(feature = "kubernetes", feature = "objects"))]
 pub(crate) mod http;
 #[cfg(any(feature = "kubernetes", feature = "objects", feature = "tls"))]

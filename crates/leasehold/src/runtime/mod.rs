@@ -17,6 +17,9 @@ pub(crate) mod lookup;
 #[cfg_attr(unix, path = "unix/mod.rs")]
 #[cfg_attr(windows, path = "windows/mod.rs")]
 pub(crate) mod system;
+#[cfg(any(test, feature = "_servers"))]
+#[doc(hidden)]
+pub mod test_resolver;
 mod unpoisoned;
 #[cfg(feature = "_virtual_time")]
 #[doc(hidden)]
@@ -29,7 +32,7 @@ pub(crate) use alarm::Alarm;
 pub(crate) use boot_clock::BootClock;
 pub(crate) use caller_runtime::CallerRuntime;
 #[doc(hidden)]
-pub use lookup::slow_lookup;
+pub use lookup::{ClientLookups, slow_lookup};
 #[cfg(all(target_os = "linux", not(test)))]
 pub(crate) use system::Alarm;
 #[cfg(feature = "sqlite")]
@@ -73,6 +76,7 @@ pub(crate) enum TaskKey {
 pub struct Runtime {
     driver: DriverThread,
     driver_thread_id: ThreadId,
+    lookups: ClientLookups,
 }
 
 /// Where spawned work runs.
@@ -92,12 +96,18 @@ impl Runtime {
     /// # Errors
     /// Fails if the operating system cannot create a thread or a poller.
     pub fn with_thread(name: &str) -> io::Result<Runtime> {
+        Runtime::with_lookups(name, ClientLookups::default())
+    }
+
+    /// Like [`Runtime::with_thread`], and records its lookups of host names in `lookups`.
+    pub(crate) fn with_lookups(name: &str, lookups: ClientLookups) -> io::Result<Runtime> {
         #[cfg(feature = "_simulation")]
         if let Some(simulator) = hooks::current() {
             let driver = DriverThread::Simulated(simulator.new_id());
             return Ok(Runtime {
                 driver,
                 driver_thread_id: thread::current().id(),
+                lookups,
             });
         }
 
@@ -110,12 +120,20 @@ impl Runtime {
         };
 
         let builder = thread::Builder::new().name(name.into());
-        let join_handle =
-            builder.spawn(move || runtime.block_on(async move { stopped.notified().await }))?;
+        let driver_lookups = lookups.clone();
+        let join_handle = builder.spawn(move || {
+            driver_lookups.assign_to_thread();
+            runtime.block_on(stopped.notified());
+        })?;
         Ok(Runtime {
             driver,
             driver_thread_id: join_handle.thread().id(),
+            lookups,
         })
+    }
+
+    pub(crate) fn lookups(&self) -> &ClientLookups {
+        &self.lookups
     }
 
     /// Checks that there are enough file descriptors for another tokio runtime. Building one

@@ -93,6 +93,8 @@ mod resume;
 mod scopes;
 #[cfg(feature = "_servers")]
 mod sentinel;
+#[cfg(feature = "_servers")]
+mod slow_names;
 mod sqlite;
 mod support;
 #[cfg(feature = "_servers")]

@@ -9,6 +9,7 @@ use super::requests::AcquireRequest;
 use super::worker::RecentExits;
 use crate::os::spawn_local;
 use crate::store::Store;
+use leasehold::runtime::ClientLookups;
 use leasehold::url::Scheme;
 use leasehold::{Client, Error, ErrorKind, Guard};
 use std::cell::{Cell, OnceCell, RefCell};
@@ -100,6 +101,7 @@ pub struct StoreLink {
     credentials: Arc<SuppliedCredentials>,
     connected: OnceCell<ConnectedClient>,
     last_error: RefCell<Option<Error>>,
+    lookups: ClientLookups,
     is_connecting: Cell<bool>,
     attempt_done: Notify,
     created_at: Instant,
@@ -113,6 +115,7 @@ impl StoreLink {
             credentials: Arc::default(),
             connected: OnceCell::new(),
             last_error: RefCell::default(),
+            lookups: ClientLookups::default(),
             is_connecting: Cell::new(false),
             attempt_done: Notify::new(),
             created_at: Instant::now(),
@@ -210,7 +213,8 @@ impl StoreLink {
         let builder = Client::builder()
             .label(label.clone())
             .pid(*pid)
-            .program(program.clone());
+            .program(program.clone())
+            .lookups(self.lookups.clone());
         let (builder, mismatches) = MismatchQueue::attach(builder);
 
         let result = if credentials_id.is_some() {
@@ -241,7 +245,8 @@ impl StoreLink {
     }
 
     fn error(&self) -> Error {
-        let no_reply = || Error::unavailable(self.key.store.silence_reason());
+        let slow_lookup = self.lookups.describe_slow();
+        let no_reply = || Error::unavailable(self.key.store.silence_reason(slow_lookup));
         self.last_error.borrow().clone().unwrap_or_else(no_reply)
     }
 

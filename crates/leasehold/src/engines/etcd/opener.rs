@@ -8,7 +8,7 @@ use super::messages::{WatchEvent, WatchResponse};
 use super::session::{EtcdChannel, Session, status_cause, to_error};
 use super::write_number;
 use crate::engines::record::claims::Claims;
-use crate::engines::record::support::link::{IoTask, Opener};
+use crate::engines::record::support::link::{IoTask, Opener, max_retry_delay};
 use crate::engines::record::support::servers::{Servers, host_and_port};
 use crate::error::Error;
 use crate::net::dial;
@@ -235,10 +235,12 @@ impl Opener for EtcdOpener {
         }
 
         let open = |host, addresses| self.open_server(host, addresses);
-        self.servers
-            .login
-            .source
-            .on_login(self.servers.open_first(&self.runtime, open).await)
+        let max_delay = max_retry_delay(&self.claims);
+        let opened = self
+            .servers
+            .open_first(&self.runtime, max_delay, open)
+            .await;
+        self.servers.login.source.on_login(opened)
     }
 
     fn endpoint(&self) -> String {

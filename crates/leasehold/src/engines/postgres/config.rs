@@ -435,6 +435,10 @@ impl Host {
         }
     }
 
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
     /// Resolves the host name. Empty for a Unix socket, or if the URL sets `hostaddr`.
     pub(super) async fn addresses(&self, runtime: &Runtime) -> Result<Vec<SocketAddr>, Error> {
         let ([PgHost::Tcp(name)], []) = (self.minimal.get_hosts(), self.minimal.get_hostaddrs())

@@ -34,16 +34,16 @@ use crate::engines::record::store::{
 };
 use crate::engines::record::support::batch::{Batcher, MAX_BATCH_SIZE};
 use crate::engines::record::support::batch_statement::Statement;
-use crate::engines::record::support::link::{IoTask, Opener, drive};
+use crate::engines::record::support::link::{IoTask, Opener, STEP_TIMEOUT, drive, max_retry_delay};
 use crate::error::Error;
 use crate::net::dial;
+use crate::net::hosts::HostAttempts;
 use crate::runtime::Runtime;
 use crate::url::CredentialSource;
 use async_trait::async_trait;
 use config::{Host, Target};
-use futures_util::StreamExt;
+use futures_util::FutureExt;
 use futures_util::future::{poll_fn, try_join_all};
-use futures_util::stream::FuturesUnordered;
 use leasehold_core::ResourceName;
 use leasehold_core::hand_off::HandOff;
 use leasehold_core::table::Edit;
@@ -51,6 +51,7 @@ use session::Session;
 use sql::Sql;
 use statements::{column_error, notify_channel, parse_row};
 use std::cmp::Reverse;
+use std::io::ErrorKind as IoErrorKind;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -377,6 +378,21 @@ fn closed_error() -> Error {
 /// Once a writable host is found, the others get as long again as that took, but at least this.
 const MIN_HOST_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// A connection to a host that accepts writes.
+struct Candidate {
+    timeline: String,
+    host_index: usize,
+    session: Session,
+    io: IoTask,
+}
+
+impl Candidate {
+    /// The candidate with the largest rank wins.
+    fn rank(&self) -> (&str, Reverse<usize>) {
+        (&self.timeline, Reverse(self.host_index))
+    }
+}
+
 impl PgOpener {
     /// Connects to all hosts at once, so that a frozen host causes little delay. After a failover,
     /// the old primary may also accept writes. Among writable hosts, the one with the newest
@@ -386,40 +402,57 @@ impl PgOpener {
             return self.connect(host).await;
         }
 
-        let attempt = async |(index, host)| {
-            let (session, mut io) = self.connect(host).await?;
-            let timeline = drive(session.disclosed_text(sql::READ_TIMELINE), &mut io).await;
-            let timeline = timeline.flatten().unwrap_or_default();
+        let hosts = &self.target.hosts;
+        let mut attempts = HostAttempts::start(
+            &self.runtime,
+            hosts.iter().map(Host::name),
+            max_retry_delay(&self.claims),
+            |index| self.connect_candidate(index).boxed(),
+        );
 
-            // The first element ranks the host: the larger one wins.
-            Ok(((timeline, Reverse(index)), (session, io)))
+        let mut last_error = None;
+        let (mut best, started_at) = loop {
+            let Some(outcome) = attempts.next().await else {
+                return Err(last_error.expect("a URL names a host"));
+            };
+            match outcome.result {
+                Ok(candidate) => break (candidate, outcome.started_at),
+                Err(error) => last_error = Some(error),
+            }
         };
 
-        let mut attempts: FuturesUnordered<_> =
-            self.target.hosts.iter().enumerate().map(attempt).collect();
-        let started = self.runtime.now();
-        let mut connected = attempts.next().await.expect("a URL names a host");
+        // This may be the old primary, so the other hosts get their time.
         loop {
-            let next = attempts.next();
-            let next = if connected.is_ok() {
-                Runtime::timeout(
-                    MIN_HOST_TIMEOUT.max(self.runtime.now().since(started)),
-                    next,
-                )
-                .await
-                .flatten()
-            } else {
-                next.await
+            let timeout = MIN_HOST_TIMEOUT.max(self.runtime.now().since(started_at));
+            let next = Runtime::timeout(timeout, attempts.next_without_retry()).await;
+            let Some(outcome) = next.flatten() else {
+                return Ok((best.session, best.io));
             };
 
-            // Keep the best host so far. An error is kept only while no host has accepted.
-            connected = match (next, connected) {
-                (None, connected) => return connected.map(|(_, best)| best),
-                (Some(Ok(next)), Ok(best)) if next.0 < best.0 => Ok(best),
-                (Some(Err(_)), Ok(best)) => Ok(best),
-                (Some(next), _) => next,
-            };
+            if let Ok(candidate) = outcome.result
+                && candidate.rank() > best.rank()
+            {
+                best = candidate;
+            }
         }
+    }
+
+    /// Connects to one of several hosts, and reads its timeline.
+    async fn connect_candidate(self: &Arc<Self>, host_index: usize) -> Result<Candidate, Error> {
+        let attempt = async {
+            let (session, mut io) = self.connect(&self.target.hosts[host_index]).await?;
+            let timeline = drive(session.disclosed_text(sql::READ_TIMELINE), &mut io).await;
+            Ok(Candidate {
+                timeline: timeline.flatten().unwrap_or_default(),
+                host_index,
+                session,
+                io,
+            })
+        };
+
+        let timed_out = || dial::no_connection(&self.target.endpoints(), IoErrorKind::TimedOut);
+        let connected = dial::with_stall_timeout(&self.runtime, STEP_TIMEOUT, attempt).await;
+        connected.unwrap_or_else(|| Err(timed_out()))
     }
 
     /// Connects to one host, which must accept writes.

@@ -9,7 +9,7 @@ use super::session::{Session, ZooKeeperError, to_error};
 use super::{leader_time, write_number};
 use crate::engine::Context;
 use crate::engines::record::claims::Claims;
-use crate::engines::record::support::link::{IoTask, Opener, drive};
+use crate::engines::record::support::link::{IoTask, Opener, drive, max_retry_delay};
 use crate::engines::record::support::servers::Servers;
 #[cfg(feature = "tls")]
 use crate::engines::record::support::servers::host_and_port;
@@ -413,10 +413,12 @@ impl Opener for ZookeeperOpener {
 
     async fn open(self: &Arc<Self>) -> Result<(Connection, IoTask), Error> {
         let open = |host, addresses| self.open_host(host, addresses);
-        self.servers
-            .login
-            .source
-            .on_login(self.servers.open_first(&self.runtime, open).await)
+        let max_delay = max_retry_delay(&self.claims);
+        let opened = self
+            .servers
+            .open_first(&self.runtime, max_delay, open)
+            .await;
+        self.servers.login.source.on_login(opened)
     }
 
     fn endpoint(&self) -> String {

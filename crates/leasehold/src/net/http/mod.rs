@@ -86,7 +86,7 @@ impl Http {
     /// Config, if the certificates cannot be used.
     pub(crate) fn new(route: HttpRoute, runtime: &Runtime) -> Result<Http, Error> {
         let state = ServiceState {
-            client: HttpPool::new(&route)?,
+            client: HttpPool::new(&route, runtime)?,
             route,
             last_date: None,
             paused_until: Instant::from_nanos(0),
@@ -177,7 +177,7 @@ impl Http {
     pub(crate) fn reconnect(&self) {
         let mut state = self.state.locked();
         // The same settings worked before, so an error is not expected. It would keep the old pool.
-        if let Ok(client) = HttpPool::new(&state.route) {
+        if let Ok(client) = HttpPool::new(&state.route, &self.runtime) {
             state.client = client;
         }
     }

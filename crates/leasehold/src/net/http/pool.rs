@@ -5,6 +5,7 @@ use super::resolver::{Resolver, retry_during_lookup};
 use crate::error::Error;
 #[cfg(target_os = "linux")]
 use crate::net::dial;
+use crate::runtime::Runtime;
 #[cfg(feature = "_simulation")]
 use crate::runtime::hooks::{NetworkRequest, SimulatedPool};
 #[cfg(feature = "objects")]
@@ -34,7 +35,7 @@ impl HttpPool {
     ///
     /// # Errors
     /// Config, if the certificates cannot be used.
-    pub(crate) fn new(route: &HttpRoute) -> Result<HttpPool, Error> {
+    pub(crate) fn new(route: &HttpRoute, runtime: &Runtime) -> Result<HttpPool, Error> {
         #[cfg(feature = "_simulation")]
         if let Some(pool) = SimulatedPool::new() {
             return Ok(HttpPool::Simulated(pool));
@@ -48,7 +49,7 @@ impl HttpPool {
         } else {
             route.host.clone()
         };
-        let resolver = Resolver::new(fixed_host);
+        let resolver = Resolver::new(fixed_host, runtime.lookups().clone());
         let builder = Client::builder().dns_resolver(resolver.clone());
         let builder = match (&route.proxy, &route.host) {
             (Some(proxy), _) => builder.proxy(Proxy::all(proxy.clone()).map_err(unusable)?),

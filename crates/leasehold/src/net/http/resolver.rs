@@ -5,7 +5,7 @@
 
 use super::pool::TransportError;
 use crate::net::dial;
-use crate::runtime::{Runtime, lookup};
+use crate::runtime::{ClientLookups, Runtime, lookup};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use std::error::Error as StdError;
 use std::sync::Arc;
@@ -20,13 +20,15 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) struct Resolver {
     /// Replaces the host that a request names.
     fixed_host: Option<String>,
+    lookups: ClientLookups,
     was_slow: Arc<AtomicBool>,
 }
 
 impl Resolver {
-    pub(super) fn new(fixed_host: Option<String>) -> Resolver {
+    pub(super) fn new(fixed_host: Option<String>, lookups: ClientLookups) -> Resolver {
         Resolver {
             fixed_host,
+            lookups,
             was_slow: Arc::default(),
         }
     }
@@ -43,11 +45,12 @@ impl Resolve for Resolver {
             .as_deref()
             .unwrap_or(name.as_str())
             .to_owned();
+        let lookups = self.lookups.clone();
         let was_slow = Arc::clone(&self.was_slow);
 
         Box::pin(async move {
-            let Some(found) = Runtime::timeout(ATTEMPT_TIMEOUT, dial::addresses_of(&host)).await
-            else {
+            let addresses = dial::addresses_of(&lookups, &host);
+            let Some(found) = Runtime::timeout(ATTEMPT_TIMEOUT, addresses).await else {
                 was_slow.store(true, Ordering::Relaxed);
                 return Err(io::Error::new(io::ErrorKind::NotFound, PendingLookup(host)).into());
             };

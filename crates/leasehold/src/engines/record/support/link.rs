@@ -9,6 +9,7 @@
 use crate::engines::record::claims::{Claims, Sleeper};
 use crate::error::Error;
 use crate::net::dial;
+use crate::net::hosts::RETRY_DELAYS;
 use crate::runtime::Runtime;
 use futures_util::future::{Either, select};
 use std::future::pending;
@@ -19,13 +20,19 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 /// How long each step of opening a connection may take.
-const STEP_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The minimum and maximum delay between two connection attempts.
-const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The maximum delay between two attempts of a client that holds a lock.
 const MAX_HOLDER_DELAY: Duration = Duration::from_millis(100);
+
+/// Returns the maximum delay between two attempts of the client that has these claims.
+pub(crate) fn max_retry_delay(claims: &Claims) -> Duration {
+    if claims.holds_any_lock() {
+        MAX_HOLDER_DELAY
+    } else {
+        RETRY_DELAYS[1]
+    }
+}
 
 /// A client counts as idle after this time without work. A watch reads more often than that.
 const IDLE_DELAY: Duration = Duration::from_secs(5);
@@ -282,9 +289,10 @@ impl<O: Opener> Reconnector<O> {
 
         loop {
             self.sleep_while_idle(&mut sleeper).await;
+            let started_at = self.runtime.now();
             let opened =
                 dial::with_stall_timeout(&self.runtime, STEP_TIMEOUT, self.opener.open()).await;
-            let has_timed_out = opened.is_none();
+            let has_waited = self.runtime.now().since(started_at) >= STEP_TIMEOUT;
             let timed_out =
                 || dial::no_connection(&self.opener.endpoint(), io::ErrorKind::TimedOut);
 
@@ -321,18 +329,12 @@ impl<O: Opener> Reconnector<O> {
                     sleeper = None;
                     is_first = false;
 
-                    let is_holder = self.claims.holds_any_lock();
-                    let max_delay = if is_holder {
-                        MAX_HOLDER_DELAY
-                    } else {
-                        RETRY_DELAYS[1]
-                    };
                     // An attempt that timed out has waited already, so a longer pause would only
                     // prolong the outage.
-                    self.sleep_jittered(if has_timed_out {
+                    self.sleep_jittered(if has_waited {
                         RETRY_DELAYS[0]
                     } else {
-                        delay.min(max_delay)
+                        delay.min(max_retry_delay(&self.claims))
                     })
                     .await;
                     delay = (delay * 2).min(RETRY_DELAYS[1]);

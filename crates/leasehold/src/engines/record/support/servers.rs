@@ -2,11 +2,13 @@
 
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
+use crate::net::hosts::RetryDelay;
 use crate::runtime::Runtime;
 use crate::url::CredentialSource;
 use crate::url::settings::{self, StoreUrl, decode};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -86,57 +88,81 @@ impl Servers {
     }
 
     /// Connects to the first server that responds. `open` receives one of the hosts, and its
-    /// addresses.
+    /// addresses. While lookups are pending, the servers that have failed are tried again, after at
+    /// most `max_delay`.
     ///
     /// # Errors
-    /// The last server's error. An error that all servers would return is returned at once.
+    /// The last server's error, once each has failed. An error that all servers would return is
+    /// returned at once.
     pub(crate) async fn open_first<'a, T, F>(
         &'a self,
         runtime: &Runtime,
+        max_delay: Duration,
         open: impl Fn(&'a str, Vec<SocketAddr>) -> F,
     ) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let mut last_error = timeout_error(&self.hosts.join(", "));
-        let mut untried = self.hosts.len();
+        let count = self.hosts.len();
+        let first = self.next.load(Ordering::Relaxed);
+        let mut queue: VecDeque<usize> = (first..first + count).map(|i| i % count).collect();
         let mut lookups = FuturesUnordered::new();
+        let mut has_failed = vec![false; count];
+        let mut retries = VecDeque::new();
+        let mut delay = RetryDelay::up_to(max_delay);
 
-        while untried > 0 || !lookups.is_empty() {
-            if untried > 0 {
-                untried -= 1;
-                lookups.push(self.resolve_next(runtime));
+        loop {
+            if let Some(index) = queue.pop_front() {
+                self.next.store(index + 1, Ordering::Relaxed);
+                lookups.push(self.resolve(runtime, index));
             }
 
-            // A slow lookup continues, but does not hold up the next server.
-            let Some(Some((host, addresses))) =
-                Runtime::timeout(STEP_TIMEOUT, lookups.next()).await
+            // A slow lookup continues, but holds up neither the next server nor a retry.
+            let has_tried_all = queue.is_empty();
+            let timeout = if has_tried_all {
+                delay.current()
+            } else {
+                STEP_TIMEOUT
+            };
+            let Some(Some((index, addresses))) = Runtime::timeout(timeout, lookups.next()).await
             else {
+                if has_tried_all && !retries.is_empty() {
+                    queue.append(&mut retries);
+                    delay.grow(runtime);
+                }
                 continue;
             };
+
+            let host = &self.hosts[index];
             let opened = match addresses {
                 Err(error) => Some(Err(dial::connect_error(host, error))),
                 // There is no other server to try, so the short timeout would gain nothing.
-                Ok(addresses) if self.hosts.len() == 1 => Some(open(host, addresses).await),
+                Ok(addresses) if count == 1 => Some(open(host, addresses).await),
                 Ok(addresses) => {
                     dial::with_stall_timeout(runtime, STEP_TIMEOUT, open(host, addresses)).await
                 }
             };
-
-            match opened {
-                Some(Err(error)) if error.kind() == ErrorKind::Unavailable => last_error = error,
+            let error = match opened {
+                Some(Err(error)) if error.kind() == ErrorKind::Unavailable => error,
                 Some(result) => return result,
-                None => last_error = timeout_error(host),
-            }
-        }
+                None => timeout_error(host),
+            };
 
-        Err(last_error)
+            has_failed[index] = true;
+            if !has_failed.contains(&false) {
+                return Err(error);
+            }
+            retries.push_back(index);
+        }
     }
 
-    async fn resolve_next(&self, runtime: &Runtime) -> (&str, io::Result<Vec<SocketAddr>>) {
-        let host = &self.hosts[self.next.fetch_add(1, Ordering::Relaxed) % self.hosts.len()];
-        let (name, port) = host_and_port(host);
-        (host, dial::resolve(runtime, name, port).await)
+    async fn resolve(
+        &self,
+        runtime: &Runtime,
+        index: usize,
+    ) -> (usize, io::Result<Vec<SocketAddr>>) {
+        let (name, port) = host_and_port(&self.hosts[index]);
+        (index, dial::resolve(runtime, name, port).await)
     }
 }
 

@@ -16,10 +16,10 @@ use super::script::to_replies;
 use super::slots::SlotOwners;
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
+use crate::net::hosts::{HostAttempts, RETRY_DELAYS};
 use crate::runtime::{Runtime, Unpoisoned};
-use futures_util::StreamExt;
-use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use leasehold_core::Instant;
 use leasehold_wire::{Reply, SlotRange, slot};
 use redis::cmd;
@@ -185,19 +185,32 @@ impl Cluster {
 
     async fn discover_nodes(&self) -> Result<(), Error> {
         let connecting = self.apply_slots(self.read_slots().await?);
-        let connected = join_all(connecting.iter().map(Node::keep_connected)).await;
+        let mut attempts: FuturesUnordered<_> =
+            connecting.iter().map(Node::keep_connected).collect();
 
         // A dead node affects only its own locks.
-        let failed = connected
-            .iter()
-            .filter(|connected| connected.is_err())
-            .count();
-        match connected.into_iter().find(Result::is_err) {
-            Some(Err(error)) if failed == connecting.len() => {
-                Err(self.unreachable_error(error, &connecting))
+        let mut first_error = None;
+        loop {
+            match (attempts.next().await, first_error) {
+                (Some(Ok(())), _) | (None, None) => break,
+                (Some(Err(error)), earlier) => first_error = earlier.or(Some(error)),
+                (None, Some(error)) => return Err(self.unreachable_error(error, &connecting)),
             }
-            _ => Ok(()),
         }
+
+        // The other nodes are worth waiting for, but not a name that is much slower than the first.
+        let lookups = self.client.runtime.lookups();
+        let is_in_handshake = |node: &Arc<Node>| {
+            let host = node.target.address.host().unwrap_or_default();
+            node.is_connecting() && !lookups.is_pending(host)
+        };
+        let mut rest = attempts.count();
+        while Runtime::timeout(IO_TIMEOUT, &mut rest).await.is_none() {
+            if !connecting.iter().any(is_in_handshake) {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the error for when a seed has named the slot owners, but none of them is reachable.
@@ -390,21 +403,49 @@ impl Cluster {
         let queries = known.map(|(conn, target)| async move {
             query_node(&self.client.runtime, &conn, target).await
         });
+        let mut queries: FuturesUnordered<_> = queries.collect();
 
-        match first_up(queries.collect()).await {
-            Ok(ranges) => Ok(ranges),
-
-            // No known node has replied, or none is known yet.
-            Err(_) => {
-                first_up(
-                    self.seeds
-                        .iter()
-                        .map(|seed| self.query_seed(seed))
-                        .collect(),
-                )
-                .await
+        let mut fallback = None;
+        while let Some(report) = queries.next().await {
+            match report {
+                Ok(report) if report.is_up => return Ok(report.ranges),
+                Ok(report) => fallback = Some(report.ranges),
+                Err(_) => {}
             }
         }
+
+        match fallback {
+            Some(ranges) => Ok(ranges),
+            // No known node has replied, or none is known yet.
+            None => self.read_slots_from_seeds().await,
+        }
+    }
+
+    /// Returns the first report from a seed that considers the Cluster up, or else any report.
+    async fn read_slots_from_seeds(&self) -> Result<Vec<SlotRange>, Error> {
+        let addresses = self.seeds.iter().map(|seed| &seed.address);
+        let mut queries = HostAttempts::start(
+            &self.client.runtime,
+            addresses.map(|address| address.host().unwrap_or_default()),
+            RETRY_DELAYS[1],
+            |index| self.query_seed(&self.seeds[index]).boxed(),
+        );
+
+        let mut errors: Vec<(usize, Error)> = Vec::new();
+        let mut fallback = None;
+        while let Some(outcome) = queries.next().await {
+            errors.retain(|(index, _)| *index != outcome.host_index);
+            match outcome.result {
+                Ok(report) if report.is_up => return Ok(report.ranges),
+                Ok(report) => fallback = Some(report.ranges),
+                Err(error) => errors.push((outcome.host_index, error)),
+            }
+        }
+
+        let texts: Vec<String> = errors.iter().map(|(_, error)| error.to_string()).collect();
+        let first_error = errors.first().map(|(_, error)| error);
+        let kind = first_error.map_or(ErrorKind::Unavailable, Error::kind);
+        fallback.ok_or_else(|| Error::new(kind, texts.join("; ")))
     }
 
     async fn query_seed(&self, seed: &Target) -> Result<SlotReport, Error> {
@@ -459,25 +500,6 @@ struct SlotReport {
     ranges: Vec<SlotRange>,
     /// False if the node believes that the Cluster is down. It may be cut off from the others.
     is_up: bool,
-}
-
-/// Returns the first report from a node that is up, or else any report.
-async fn first_up(
-    mut queries: FuturesUnordered<impl Future<Output = Result<SlotReport, Error>>>,
-) -> Result<Vec<SlotRange>, Error> {
-    let mut errors = Vec::new();
-    let mut fallback = None;
-    while let Some(result) = queries.next().await {
-        match result {
-            Ok(slots) if slots.is_up => return Ok(slots.ranges),
-            Ok(slots) => fallback = Some(slots.ranges),
-            Err(error) => errors.push(error),
-        }
-    }
-
-    let texts: Vec<String> = errors.iter().map(Error::to_string).collect();
-    let kind = errors.first().map_or(ErrorKind::Unavailable, Error::kind);
-    fallback.ok_or_else(|| Error::new(kind, texts.join("; ")))
 }
 
 async fn query_node(

@@ -89,6 +89,8 @@ struct Links {
     error: Option<Error>,
     /// How long the last handshake on the driver thread took.
     handshake_duration: Duration,
+    /// The primary that the sentinels have named for the latest attempt to connect.
+    located: Option<Address>,
 }
 
 impl Links {
@@ -252,7 +254,7 @@ impl Node {
                 let reason = link.and_then(|link| link.connection.close_reason());
                 let error =
                     Error::unavailable(reason.unwrap_or("there is currently no connection"));
-                match crate::runtime::slow_lookup() {
+                match self.runtime.lookups().describe_slow() {
                     Some(lookup) => error.with_hint(&lookup),
                     None => error,
                 }
@@ -298,7 +300,13 @@ impl Node {
             return Ok(existing);
         }
 
-        match self.open(kind).await {
+        let opened = loop {
+            if let Some(opened) = self.open_unless_moved(kind).await {
+                break opened;
+            }
+        };
+
+        match opened {
             Ok((link, _)) => {
                 let connection = Arc::clone(&link.connection);
                 self.install(kind, link);
@@ -349,9 +357,14 @@ impl Node {
             link.server.clone_from(primary);
             old.push(Arc::clone(&link.connection));
         }
+
+        // An attempt has no link yet, and may be waiting for the name of a dead primary.
+        let stale_attempt = links
+            .located
+            .take_if(|located| !located.is_same_server(primary));
         drop(links);
 
-        if !old.is_empty() {
+        if !old.is_empty() || stale_attempt.is_some() {
             old.iter().for_each(|connection| connection.abort());
             self.primary_moved.notify_waiters();
         }
@@ -396,10 +409,22 @@ impl Node {
 
         let located = sentinels.find_primary(&self.watch).await;
         let address = located.map_err(ConnectFailure::Error)?;
+        self.links.locked().located = Some(address.clone());
         Ok(Target {
             address,
             ..self.target.clone()
         })
+    }
+
+    /// Returns `None` if the primary moves during the handshake, which must then start again.
+    async fn open_unless_moved(
+        &self,
+        kind: ConnKind,
+    ) -> Option<Result<(Link, Handshake), ConnectFailure>> {
+        match select(pin!(self.open(kind)), pin!(self.primary_moved.notified())).await {
+            Either::Left((opened, _)) => Some(opened),
+            Either::Right(_) => None,
+        }
     }
 
     async fn open(&self, kind: ConnKind) -> Result<(Link, Handshake), ConnectFailure> {
@@ -534,10 +559,8 @@ async fn maintain_connection(
         let closed = node.closed.clone();
         let primary_moved = Arc::clone(&node.primary_moved);
 
-        // If the primary moves during the handshake, start again with the new one.
-        let opened = match select(pin!(node.open(kind)), pin!(primary_moved.notified())).await {
-            Either::Left((opened, _)) => opened,
-            Either::Right(_) => continue,
+        let Some(opened) = node.open_unless_moved(kind).await else {
+            continue;
         };
 
         match opened {
