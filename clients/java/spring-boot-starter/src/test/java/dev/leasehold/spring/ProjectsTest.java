@@ -25,12 +25,14 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
+import org.junit.jupiter.params.provider.ValueSource;
 
-/** The jars in WebFlux, Kotlin, Tomcat and Gradle, and against those of the last release. */
+/** The jars in WebFlux, Kotlin, Tomcat and Gradle, and against those of earlier releases. */
 @Tag("long")
 @Timeout(1800)
 class ProjectsTest {
-  private static final String LAST_RELEASE = "b38af8c6"; // 0.9.0
+  private static final String LAST_RELEASE = "e188ece7"; // 0.10.0
+  private static final String EARLIER_RELEASE = "b38af8c6"; // 0.9.0
   private static final String JAPICMP = "com.github.siom79.japicmp:japicmp:0.23.1";
   private static final int REQUESTS = 20_000;
   private static final int BROWSERS = 16;
@@ -148,11 +150,12 @@ class ProjectsTest {
         .doesNotContain("reactor", "kotlin");
   }
 
-  @Test
-  void programsForTheLastReleaseLinkAndCompile() throws Exception {
-    Path old = Files.createDirectories(Projects.directory("last-release"));
+  @ParameterizedTest
+  @ValueSource(strings = {EARLIER_RELEASE, LAST_RELEASE})
+  void programsForAReleaseLinkAndCompile(String commit) throws Exception {
+    Path old = Files.createDirectories(Projects.directory("release-" + commit));
     String extract = "git archive \"$0\":clients/java | tar -x -C \"$1\"";
-    Projects.run(Path.of("../../.."), "sh", "-c", extract, LAST_RELEASE, old.toString());
+    Projects.run(Path.of("../../.."), "sh", "-c", extract, commit, old.toString());
     Projects.maven(old, "package", "-Dquick", "-Dmaven.test.skip");
     Projects.maven(
         old,
