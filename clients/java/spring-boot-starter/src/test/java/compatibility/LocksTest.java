@@ -54,6 +54,25 @@ class LocksTest extends Fixture {
   }
 
   @Test
+  void theReleaseOfAnInnerHoldLeavesTheLockHeld() throws Exception {
+    LeaseLock lock = locks.getLock("a");
+    lock.lock();
+    Hold outer = lock.currentHold().orElseThrow();
+    lock.lock();
+    Hold inner = lock.currentHold().orElseThrow();
+
+    inner.release();
+    inner.releaseAsync().get();
+
+    assertThat(inner).isEqualTo(outer).hasSameHashCodeAs(outer);
+    assertThat(lock.getHoldCount()).isEqualTo(2);
+    lock.unlock();
+    assertThat(locks.tryAcquire("a")).isEmpty();
+    lock.unlock();
+    assertThat(locks.tryAcquire("a")).isPresent();
+  }
+
+  @Test
   void aHoldIsCheckedExtendedAndReleased() throws Exception {
     LockOptions options =
         DEFAULTS.ttl(ofHours(1)).minHold(ofHours(1)).lockDelay(ZERO).replicas(0).label("report");

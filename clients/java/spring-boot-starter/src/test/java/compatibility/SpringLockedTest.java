@@ -135,6 +135,31 @@ class SpringLockedTest {
   }
 
   @Test
+  void aNestedMethodsReleaseLeavesTheLockHeld() throws Exception {
+    Callable<Boolean> nested =
+        () -> {
+          CurrentLock.hold().release();
+          CurrentLock.hold().releaseAsync().get();
+          return CurrentLock.hold().isHeld() && locks.tryAcquire("eu:order:6").isEmpty();
+        };
+
+    assertThat(orders.pay(6, () -> orders.pay(6, nested))).isTrue();
+    assertThat(locks.getLock("eu:order:6").isLocked()).isFalse();
+  }
+
+  @Test
+  void aNestedMethodLetsItsLockExpire() throws Exception {
+    Callable<String> nested =
+        () -> {
+          CurrentLock.hold().letExpire();
+          return "pending";
+        };
+
+    assertThat(orders.pay(7, () -> orders.pay(7, nested))).isEqualTo("pending");
+    assertThat(locks.tryAcquire("eu:order:7")).isEmpty();
+  }
+
+  @Test
   void aMethodRunsUnderSeveralLocks() throws Exception {
     assertThat(accounts.transfer(1, 2, () -> locks.tryAcquire("account:1"))).isEmpty();
     assertThat(accounts.transfer(1, 2, () -> locks.tryAcquire("account:2"))).isEmpty();

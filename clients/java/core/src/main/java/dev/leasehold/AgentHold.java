@@ -503,12 +503,22 @@ final class AgentHold implements Hold {
 
   @Override
   public void letExpire() {
+    setMinHold(Duration.ofNanos(requireLeaseLeft()));
+    release();
+  }
+
+  @Override
+  public void letExpireOnRelease() {
+    // An inner call must not shorten the minimum hold of its caller.
+    setMinHold(Duration.ofNanos(Math.max(requireLeaseLeft(), minHoldEnd - Clock.now())));
+  }
+
+  private long requireLeaseLeft() {
     long left = maxHoldLeft();
     if (left == Clock.NEVER) {
       throw new IllegalStateException("the hold of \"" + name + "\" has no lease");
     }
-    setMinHold(Duration.ofNanos(left));
-    release();
+    return left;
   }
 
   @Override

@@ -109,10 +109,24 @@ public interface Hold extends AutoCloseable {
    * Ends this hold without a loss, but keeps the lock in cooldown until its lease is over, even if
    * this process exits.
    *
+   * <p>A hold that cannot release its lock, such as that of a re-entered lock, does what {@link
+   * #letExpireOnRelease} does, so the outer code keeps the lock.
+   *
    * @throws IllegalStateException if the hold has no lease
    * @throws LockLostException if the hold was lost or released
    */
   void letExpire();
+
+  /**
+   * Keeps this hold, and lengthens its minimum hold to the current end of its lease. After a
+   * release or the exit of this process, the lock stays in cooldown until then.
+   *
+   * @throws IllegalStateException if the hold has no lease
+   * @throws LockLostException if the hold was lost or released
+   */
+  default void letExpireOnRelease() {
+    throw new UnsupportedRequestException("this hold cannot be left to expire on its release");
+  }
 
   /**
    * Ends this hold, but keeps the lock for at least {@code ttl} (400 ms to 24 hours), even if this

@@ -58,12 +58,16 @@ final class InnerHold implements Hold {
 
   @Override
   public void letExpire() {
-    if (!entry.isOutermost(this)) {
-      hold.check();
-      throw new InvalidRequestException(
-          "cannot let \"" + name() + "\" expire through the hold of an inner lock()");
+    if (entry.isOutermost(this)) {
+      hold.letExpire();
+    } else {
+      hold.letExpireOnRelease();
     }
-    hold.letExpire();
+  }
+
+  @Override
+  public void letExpireOnRelease() {
+    hold.letExpireOnRelease();
   }
 
   /** The hold itself rejects this while its thread has more than one level. */

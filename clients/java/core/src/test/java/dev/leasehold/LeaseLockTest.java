@@ -55,7 +55,6 @@ class LeaseLockTest extends Fixture {
     result(inner.releaseAsync());
     lock.unlock();
     inner.close();
-    assertThatThrownBy(inner::letExpire).isInstanceOf(InvalidRequestException.class);
 
     assertThat(remote.tryLock()).isFalse();
     inner.check();
@@ -65,6 +64,54 @@ class LeaseLockTest extends Fixture {
     lock.unlock();
     inner.release();
     until(() -> !remote.isLocked());
+  }
+
+  @Test
+  void anInnerLetExpireKeepsTheHoldAndThenTheLock() throws Exception {
+    LeaseLock lock = client().getLock(name);
+    lock.lock(1, HOURS);
+    lock.lock(1, HOURS);
+
+    lock.currentHold().orElseThrow().letExpire();
+    lock.unlock();
+    lock.currentHold().orElseThrow().check();
+    lock.unlock();
+
+    assertBlockedForAnHour();
+  }
+
+  @Test
+  void anInnerLetExpireOutlivesItsClient() throws Exception {
+    Leasehold locks = client();
+    LeaseLock lock = locks.getLock(name);
+    lock.lock(1, HOURS);
+    lock.lock(1, HOURS);
+
+    lock.currentHold().orElseThrow().letExpire();
+    locks.close();
+
+    assertBlockedForAnHour();
+  }
+
+  @Test
+  void anInnerLetExpireKeepsALongerMinHold() throws Exception {
+    LeaseLock lock = client().getLock(name, DEFAULTS.minHold(Duration.ofHours(1)));
+    lock.lock(Duration.ofMinutes(10));
+    lock.lock(Duration.ofMinutes(10));
+
+    lock.currentHold().orElseThrow().letExpire();
+    lock.unlock();
+    lock.unlock();
+
+    assertBlockedForAnHour();
+  }
+
+  private void assertBlockedForAnHour() throws Exception {
+    Leasehold remote = client();
+
+    assertThat(remote.tryAcquire(name)).isEmpty();
+    assertThat(remote.inspect(name).holders().get(0).leaseLeft())
+        .isBetween(Duration.ofMinutes(50), Duration.ofMinutes(61));
   }
 
   @Test

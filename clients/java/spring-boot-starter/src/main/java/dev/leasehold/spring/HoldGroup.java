@@ -147,9 +147,41 @@ record HoldGroup(
     members.forEach(member -> member.setMinHold(minHold));
   }
 
+  /** The members stay held, since the methods that have acquired them release them. */
   @Override
   public void letExpire() {
-    throw notTheOwner();
+    letExpireOnRelease();
+  }
+
+  /** A member that is lost or has no lease must not cost the others their cooldown. */
+  @Override
+  public void letExpireOnRelease() {
+    List<RuntimeException> errors = new ArrayList<>();
+    for (Hold member : holdsOf(new HashSet<>(names))) {
+      try {
+        member.letExpireOnRelease();
+      } catch (RuntimeException e) {
+        errors.add(e);
+      }
+    }
+
+    if (!errors.isEmpty()) {
+      errors.subList(1, errors.size()).forEach(errors.get(0)::addSuppressed);
+      throw errors.get(0);
+    }
+  }
+
+  /** A member may be an outer method's group, which has further locks. */
+  private List<Hold> holdsOf(Set<String> wanted) {
+    List<Hold> holds = new ArrayList<>();
+    for (Hold member : members) {
+      if (member instanceof HoldGroup group) {
+        holds.addAll(group.holdsOf(wanted));
+      } else if (!tokensOf(member, wanted).isEmpty()) {
+        holds.add(member);
+      }
+    }
+    return holds;
   }
 
   @Override
