@@ -102,9 +102,7 @@ final class CollectionMerge {
 
   private void mergeInDoubt(Doubt doubt) {
     Optional<Parameter> argument = refresh.arguments.leadingTo(owner);
-    boolean hasStoredMembers =
-        owner.hasValue(property, own)
-            && rows.isSame(rows.of(own), rows.of(stored), /* mayBeRounded= */ false);
+    boolean hasStoredMembers = hasStoredMembers();
 
     if (hasStoredMembers && needsRehash() && !rows.isModified(own)) {
       replace();
@@ -118,6 +116,11 @@ final class CollectionMerge {
       // The unflushed change does more than repeat what the members' own rows say.
       throw ManagedEntity.conflict(role.getRole());
     }
+  }
+
+  private boolean hasStoredMembers() {
+    return owner.hasValue(property, own)
+        && rows.isSame(rows.of(own), rows.of(stored), /* mayBeRounded= */ false);
   }
 
   private boolean canStandIn() {
@@ -184,10 +187,22 @@ final class CollectionMerge {
 
     // Hibernate never stores an inverse collection that the application has assigned.
     boolean isAssigned = role.isInverse() && own.isDirectlyAccessible() && owner.note.isLoaded;
-    if (isAssigned || !refresh.history.directWritesSince(owner.note, tables()).isEmpty()) {
+    if (isAssigned || mayBeWrittenDirectly()) {
       return Doubt.OWN_WRITE;
     }
     return isSupported() ? null : Doubt.UNSUPPORTED;
+  }
+
+  /**
+   * A write to a joined table may concern only other rows. So it counts only if the method sees the
+   * stored members anyway, where it spares a caller that has repeated the write in memory.
+   */
+  private boolean mayBeWrittenDirectly() {
+    Set<String> tables = tables();
+    if (canStandIn() || (role.isInverse() && hasStoredMembers())) {
+      tables.addAll(tables.stream().map(SqlText::joined).toList());
+    }
+    return !refresh.history.directWritesSince(owner.note, tables).isEmpty();
   }
 
   /**

@@ -191,7 +191,7 @@ final class EntityMerge {
     Set<String> tables = new HashSet<>();
     for (String table : ManagedEntity.tablesOf(persister)) {
       tables.add(table);
-      tables.add(SqlText.candidate(table));
+      tables.add(SqlText.joined(table));
     }
 
     Set<String> written = history.directWritesSince(entity.note, tables);

@@ -46,6 +46,13 @@ final class MultiTableWrites {
     final List<String> names = new ArrayList<>();
     final Map<String, String> byAlias = new HashMap<>();
     boolean hasSeparator;
+
+    /** It is empty if the list starts with a subquery. */
+    String first = "";
+
+    Write writeTo(String table, String column) {
+      return new Write(table.equals(first) ? table : SqlText.joined(table), column);
+    }
   }
 
   /** The text must be in lower case, without block comments. */
@@ -104,14 +111,13 @@ final class MultiTableWrites {
       String qualifier = name.substring(0, Math.max(0, name.lastIndexOf('.')));
       String table = tables.byAlias.get(SqlText.simpleName(qualifier));
       if (table != null) {
-        found.add(new Write(table, column));
+        found.add(tables.writeTo(table, column));
         continue;
       }
 
-      // The first table counts as in any other update, and the others if they have the column.
-      found.add(new Write(SqlText.simpleName(tables.names.get(0)), column));
-      for (String joined : tables.names.subList(1, tables.names.size())) {
-        found.add(new Write(SqlText.candidate(SqlText.simpleName(joined)), column));
+      // Any of the tables may have the column.
+      for (String listed : tables.names) {
+        found.add(tables.writeTo(SqlText.simpleName(listed), column));
       }
     }
     return found;
@@ -126,13 +132,19 @@ final class MultiTableWrites {
       return List.of();
     }
 
-    // PostgreSQL does not repeat the target after "using".
     NameList tables = readList("limit");
-    return targets.names.stream()
-        .map(name -> SqlText.simpleName(name.replace(".*", "")))
-        .filter(name -> keyword.equals("using") || tables.byAlias.containsKey(name))
-        .map(name -> new Write(tables.byAlias.getOrDefault(name, name), SqlText.DELETE))
-        .toList();
+    List<Write> found = new ArrayList<>();
+    for (String target : targets.names) {
+      String name = SqlText.simpleName(target.replace(".*", ""));
+      String table = tables.byAlias.get(name);
+      if (table != null) {
+        found.add(tables.writeTo(table, SqlText.DELETE));
+      } else if (keyword.equals("using")) {
+        // PostgreSQL does not repeat the target after "using".
+        found.add(new Write(name, SqlText.DELETE));
+      }
+    }
+    return found;
   }
 
   /** Reads the name that starts each item. Only parentheses around tables are entered. */
@@ -163,6 +175,9 @@ final class MultiTableWrites {
     String name = SqlText.simpleName(token);
     list.names.add(token);
     list.byAlias.putIfAbsent(name, name);
+    if (!list.hasSeparator) {
+      list.first = name;
+    }
     advance();
 
     if (accept("partition") && accept("(")) {

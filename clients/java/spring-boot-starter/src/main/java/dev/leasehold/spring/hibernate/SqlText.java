@@ -80,8 +80,11 @@ final class SqlText {
     return unqualified.replace("\"", "").replace("`", "").toLowerCase(Locale.ROOT);
   }
 
-  /** In a {@link Write}, stands for a table that is written only if it has the column. */
-  static String candidate(String table) {
+  /**
+   * In a {@link Write}, stands for a table that follows the first one of a multi-table statement.
+   * Such a write counts only where a {@link Doubt} cannot leave a fenced method with old data.
+   */
+  static String joined(String table) {
     return "?" + table;
   }
 

@@ -163,17 +163,17 @@ class SqlTextTest {
             "update orders o join item i on o.note = 'it\\'s; set (' set i.stock = ', o.a = 1'",
             "update (select id, a from tag i) t join item i set i.stock = if(t.a, t.id = 1, 0)",
             "with t as (select 1) update t join item i set i.stock = 0")
-        .map(sql -> writing(sql, "item.stock"));
+        .map(sql -> writing(sql, "?item.stock"));
   }
 
   @TestFactory
   Stream<DynamicTest> aDeleteWritesTheTablesThatItLists() {
     return Stream.of(
-            "delete o, i from orders o join item i on i.id = o.item join tag t",
+            "delete o, i from tag t join orders o join item i on i.id = o.item",
             "DELETE QUICK IGNORE o.*,`i`.*\nFROM tag, shop.orders AS o, `item` i WHERE true",
             "delete shop.orders, item from tag left join (shop.orders, item) using (id)",
             "delete from o, i.* using tag t join orders o using (id) join item i")
-        .map(sql -> writing(sql, "item.- orders.-"));
+        .map(sql -> writing(sql, "?item.- ?orders.-"));
   }
 
   @TestFactory
@@ -183,7 +183,7 @@ class SqlTextTest {
         writing("update item set stock = (select 1 from orders join tag)", "item.stock"),
         writing("update item i join orders o on true set i.stock = o.amount", "item.stock"),
         writing("update item, (select 1 from orders, tag) o set stock = 0", "item.stock"),
-        writing("delete i from orders o join item i on i.id = o.item", "item.-"),
+        writing("delete i from orders o join item i on i.id = o.item", "?item.-"),
         writing("delete from only item i using orders o, tag where i.id = o.item", "item.-"),
         writing(
             "delete from item where id in (select 1 from orders join tag using (id))", "item.-"),
@@ -193,16 +193,19 @@ class SqlTextTest {
   @TestFactory
   Stream<DynamicTest> eachWriteOfAStatementIsFound() {
     return Stream.of(
-        writing("update orders o, item i set o.paid = 1, i.stock = 0", "item.stock orders.paid"),
+        writing("update orders o, item i set o.paid = 1, i.stock = 0", "?item.stock orders.paid"),
+        writing(
+            "delete o, i from orders o join item i on i.id = o.item join tag t",
+            "?item.- orders.-"),
         writing("update orders o join item i set stock = 0", "?item.stock orders.stock"),
         writing(
             "update tag set a = 1; update tag, item i set i.b = 2; delete from shop",
-            "item.b shop.- tag.a"),
+            "?item.b shop.- tag.a"),
         writing("with t as (update tag set a = 1) delete from item using t", "item.- tag.a"),
         writing(
             "with t as (delete from tag using shop) update item set a = 1 from t, shop",
             "item.a tag.-"),
-        writing("delete from tag; delete i from orders, item i", "item.- tag.-"));
+        writing("delete from tag; delete i from orders, item i", "?item.- tag.-"));
   }
 
   private static DynamicTest writing(String sql, String expected) {
