@@ -21,6 +21,7 @@ use crate::store::notices::MAX_NOTICES;
 use crate::store::outages::OutageReporter;
 use crate::store::unreached::UnreachedWarning;
 use leasehold::runtime::slow_lookup;
+use leasehold::url::Url;
 use leasehold::{
     Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, EventKind, Guard, HoldPolicy,
     Inspection, Instant, LockEvent, Notice, Observer,
@@ -193,7 +194,7 @@ impl<'a> LockClient<'a> {
         };
 
         let granted = tokio::select! {
-            granted = report_wait(request, name, &client, acquiring) => granted?,
+            granted = report_wait(request, self.store, name, &client, acquiring) => granted?,
             never = post_blocked(&client, BLOCKED_NOTICE_DELAY[usize::from(is_first)]), if !request.is_candidate => match never {},
             Some(error) = self.fatal.recv() => return Err(error.into()),
         };
@@ -403,6 +404,7 @@ fn is_fatal(error: &Error) -> bool {
 /// Awaits `work`. Prints the holder of the lock if that takes a while.
 async fn report_wait<T>(
     request: &LockRequest,
+    store: &Store,
     name: &str,
     client: &Client,
     work: impl Future<Output = T>,
@@ -413,7 +415,7 @@ async fn report_wait<T>(
             let inspection = client
                 .inspect(name)
                 .await
-                .map(|inspection| wait_reason(request, &inspection));
+                .map(|inspection| wait_reason(request, store, &inspection));
             print_message(format_args!(
                 "waiting for {name}: {}",
                 inspection.unwrap_or_else(|error| Fault::from(error).message)
@@ -463,7 +465,7 @@ async fn post_nesting(client: &Client) -> Infallible {
 }
 
 /// Describes what the claim waits for: the holder, or the confirmation of a durable grant.
-fn wait_reason(request: &LockRequest, lock: &Inspection) -> String {
+fn wait_reason(request: &LockRequest, store: &Store, lock: &Inspection) -> String {
     let this_process = ClientInfo::this_process(None);
     let is_own =
         |client: &ClientInfo| client.pid == this_process.pid && client.host == this_process.host;
@@ -473,8 +475,13 @@ fn wait_reason(request: &LockRequest, lock: &Inspection) -> String {
         .iter()
         .all(|holder| holder.client_info().is_some_and(is_own));
 
+    let url = Url::parse(store.url());
+    let has_url_replicas = url.replicas().is_some_and(|value| value != "0");
+    let too_few_replicas = "too few replicas have confirmed it";
+
     match request.lock.durability() {
-        Durability::Replicas(_) if is_free => "too few replicas have confirmed it".into(),
+        Durability::Replicas(_) if is_free => too_few_replicas.into(),
+        Durability::Server if is_free && has_url_replicas => too_few_replicas.into(),
         Durability::Fsync if is_free => "the server's disk does not have it yet".into(),
         _ => view::holder_text(lock),
     }

@@ -7,7 +7,6 @@
 use super::hold::Lease;
 use super::{Holder, Phase, RequestError};
 use crate::claim::ReqNo;
-use crate::policy::Durability;
 use crate::request::{Grant, LeaseSpan, LeaseTerms};
 use crate::time::Instant;
 
@@ -23,8 +22,7 @@ pub(super) enum Extension {
 impl<E: RequestError> Holder<E> {
     /// Makes a waiter send its extension, unless its grant needs a renewal anyway.
     pub(crate) fn extend_entry(&mut self, now: Instant) {
-        let needs_renewal =
-            self.params.needs_full_ttl() || self.params.policy.durability != Durability::Server;
+        let needs_renewal = self.params.needs_full_ttl() || self.params.is_durable();
         let is_waiting = matches!(self.phase, Phase::Acquiring(_));
 
         if is_waiting && !needs_renewal && self.extension == Extension::NotRequested {

@@ -7,12 +7,16 @@
 //! that this takes no request, renewals reserve blocks of *spare* tokens in advance. Their replies
 //! also say whether other claims wait in the store, which limits the number of hand-offs.
 //!
+//! A durable lock is reported only if the replicas or the disk have *confirmed* its lease. With
+//! `confirms_only_grants`, the renewals of a task that has the lock are not confirmed. They reserve
+//! no tokens, which a failover could lose, and a hand-off after one needs another renewal.
+//!
 //! A hold is *in doubt* while less than a third of its lease is left and no renewal has succeeded.
 //! It is *lost* at its deadline, or when the store no longer has it.
 
 use super::parts::{Call, Jitter, SpareTokens};
 use super::release::Releasing;
-use super::{Event, Failed, Holder, LossReason, Phase, RequestError, Start, Verb};
+use super::{Event, Failed, Holder, LossReason, Phase, RequestError, Start, Verb, Wait};
 use crate::policy::Renewal;
 use crate::request::{Block, Grant, LeaseSpan, RenewReply, Renewed};
 use crate::time::Instant;
@@ -33,6 +37,10 @@ const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The largest step of the grid in `align`. The renewals within one step are sent together, so this
 /// bounds the size of each burst.
 const MAX_RENEWAL_STEP: Duration = Duration::from_millis(100);
+
+/// How often the renewal that would report a durable lock may fail. The grant is then released, so
+/// that it blocks no client that needs no confirmation.
+const MAX_CONFIRMATION_ATTEMPTS: u32 = 2;
 
 /// A lease as the holder counts it: from the send time of the request that acquired it.
 #[derive(Clone, Copy, Debug)]
@@ -57,6 +65,8 @@ pub(super) struct Hold {
     /// How many tokens a renewal reserves.
     block_size: u32,
     pub(super) deadline: Instant,
+    /// The latest deadline that counts from a confirmed request.
+    confirmed_deadline: Instant,
     /// When to send the next renewal, unless one is in flight; `None` once renewals have stopped.
     pub(super) next_renew: Option<Instant>,
     /// True once `Event::Granted` was emitted for the current task.
@@ -129,7 +139,7 @@ impl Hold {
     /// True if an early renewal should prepare for hand-offs: less than half a block of spare
     /// tokens is left, or `others_wait` is stale. While other claims wait, only `hand_offs` more
     /// hand-offs are allowed, so that many tokens are enough.
-    pub(super) fn needs_refresh(&self, now: Instant, hand_offs: u32) -> bool {
+    pub(super) fn needs_refresh(&self, params: &Start, now: Instant, hand_offs: u32) -> bool {
         let reserve = self.block_size / 2;
         let needed = if self.others_wait {
             reserve.min(hand_offs)
@@ -137,10 +147,16 @@ impl Hold {
             reserve
         };
 
-        self.spare.count() < needed
+        let can_reserve = !params.policy.confirms_only_grants;
+        (can_reserve && self.spare.count() < needed)
             || self
                 .queue_polled_at
                 .is_none_or(|at| now.since(at) > QUEUE_POLL_INTERVAL)
+    }
+
+    /// True if the lease from which the deadline counts is as durable as the policy requires.
+    fn is_confirmed(&self) -> bool {
+        self.confirmed_deadline >= self.deadline
     }
 
     fn take_token(&mut self) -> Option<Token> {
@@ -201,12 +217,15 @@ fn align(params: &Start, due: Instant, earliest: Instant, interval: Duration) ->
 
 impl<E: RequestError> Holder<E> {
     /// A grant from the queue lasts only as long as the waiter's queue entry would have, so it is
-    /// reported only after a renewal, unless the entry was recently extended to the full TTL.
+    /// reported only after a renewal, unless the entry was recently extended to the full TTL. A
+    /// durable lock always needs that renewal, since it is what confirms a pushed grant.
     pub(super) fn new_hold(&mut self, now: Instant, grant: Grant, lease: Lease) -> Hold {
         let is_from_queue = matches!(grant.bound, LeaseSpan::FromClaim(_));
-        let needs_renewal = is_from_queue && !self.is_recently_extended(now, lease);
+        let needs_renewal =
+            is_from_queue && (self.params.is_durable() || !self.is_recently_extended(now, lease));
         let is_short = self.params.needs_full_ttl() && lease.duration < self.params.policy.ttl;
         let has_waited = matches!(self.failure_reason(), Some(Failed::Held(_)));
+        let deadline = self.params.timing.deadline(lease.sent_at, lease.duration);
 
         let mut hold = Hold {
             token: grant.token,
@@ -219,7 +238,8 @@ impl<E: RequestError> Holder<E> {
             // The first renewal also fetches tokens for the other waiting tasks.
             wants_refill: is_from_queue && self.params.spare > grant.spare,
             block_size: MIN_BLOCK_SIZE,
-            deadline: self.params.timing.deadline(lease.sent_at, lease.duration),
+            deadline,
+            confirmed_deadline: if needs_renewal { now } else { deadline },
             next_renew: Some(now),
             is_reported: !needs_renewal && !is_short,
             is_uncontended: !is_from_queue && !has_waited,
@@ -288,7 +308,7 @@ impl<E: RequestError> Holder<E> {
     }
 
     fn on_renewed(&mut self, now: Instant, call: Call, lease: Lease) {
-        self.extend_lease(lease);
+        self.extend_lease(lease, call.is_confirmed);
         let Phase::Held(hold) = &mut self.phase else {
             return;
         };
@@ -308,10 +328,11 @@ impl<E: RequestError> Holder<E> {
         hold.needs_token = hold.needs_token && hold.take_token().is_none();
         let predates_hold = call.sent_at < hold.granted_at;
         let too_early = predates_hold && self.params.needs_full_ttl();
-        if !hold.needs_token && !too_early {
+        let is_unconfirmed = self.params.is_durable() && !hold.is_confirmed();
+        if !hold.needs_token && !too_early && !is_unconfirmed {
             hold.is_reported = true;
             self.events.push_back(Event::Granted(hold.token));
-        } else if predates_hold || call.tokens == 0 {
+        } else if predates_hold || call.tokens == 0 || !hold.needs_token {
             // This renewal was too early or requested no token, so another one can still succeed.
             hold.next_renew = Some(now);
         } else {
@@ -338,9 +359,10 @@ impl<E: RequestError> Holder<E> {
             hold.block_size = (hold.block_size * 2).min(MAX_BLOCK_SIZE);
         }
 
-        // A task never starts with a lease that is already in doubt.
-        hold.is_reported =
-            !hold.needs_token && !self.params.needs_full_ttl() && now < hold.doubt_at();
+        // A task never starts with a lease that is already in doubt, or that is not confirmed.
+        let is_unconfirmed = self.params.is_durable() && !hold.is_confirmed();
+        let is_lease_usable = now < hold.doubt_at() && !is_unconfirmed;
+        hold.is_reported = !hold.needs_token && !self.params.needs_full_ttl() && is_lease_usable;
         if hold.is_reported {
             let planned = hold
                 .next_renew
@@ -369,8 +391,10 @@ impl<E: RequestError> Holder<E> {
             return None;
         };
 
-        let is_low = hold.needs_token
-            || (core::mem::take(&mut hold.wants_refill) && hold.spare.count() < hold.block_size);
+        // An unconfirmed renewal leaves the refill to the one that the next hand-off will need.
+        let can_reserve = !(self.params.policy.confirms_only_grants && hold.is_reported);
+        let wants_refill = can_reserve && core::mem::take(&mut hold.wants_refill);
+        let is_low = hold.needs_token || (wants_refill && hold.spare.count() < hold.block_size);
         // If each task must start with the full TTL, every hand-off needs a renewal anyway. So each
         // renewal fetches just one token.
         let tokens = if self.params.needs_full_ttl() {
@@ -387,7 +411,8 @@ impl<E: RequestError> Holder<E> {
 
     /// Handles the reply to a claim request that a pushed grant has overtaken.
     pub(super) fn on_repeated_grant(&mut self, now: Instant, lease: Lease) {
-        self.extend_lease(lease);
+        let is_confirmed = true;
+        self.extend_lease(lease, is_confirmed);
         // Only a renewal reports the grant, so it must not be postponed.
         if let Phase::Held(hold) = &mut self.phase
             && !hold.is_reported
@@ -397,7 +422,7 @@ impl<E: RequestError> Holder<E> {
     }
 
     /// Extends the deadline, which never moves back, and plans the next renewal.
-    fn extend_lease(&mut self, lease: Lease) {
+    fn extend_lease(&mut self, lease: Lease, is_confirmed: bool) {
         let Phase::Held(hold) = &mut self.phase else {
             return;
         };
@@ -406,6 +431,9 @@ impl<E: RequestError> Holder<E> {
         if deadline > hold.deadline {
             hold.deadline = deadline;
             hold.lease = lease;
+        }
+        if is_confirmed {
+            hold.confirmed_deadline = hold.confirmed_deadline.max(deadline);
         }
 
         hold.failures = 0;
@@ -443,9 +471,19 @@ impl<E: RequestError> Holder<E> {
         };
 
         self.events.push_back(Event::RenewalFailed(error.clone()));
-        if !hold.is_reported && error.is_permanent() {
+        if hold.is_reported {
+            return;
+        }
+
+        let is_unconfirmable =
+            self.params.is_durable() && hold.failures >= MAX_CONFIRMATION_ATTEMPTS;
+        let may_wait = self.params.wait != Wait::Once;
+        if error.is_permanent() || (is_unconfirmable && !may_wait) {
             self.events.push_back(Event::Failed(Failed::Error(error)));
             self.phase = Phase::Releasing(Releasing::new(&self.params, now));
+        } else if is_unconfirmable {
+            // The waiting tasks continue with a new claim.
+            self.mark_lost(now, LossReason::Store);
         }
     }
 

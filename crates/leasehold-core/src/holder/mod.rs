@@ -22,6 +22,7 @@
 //!   a grant was reported;
 //! - a deadline never moves back, and a tick past it reports the loss before any other event;
 //! - a grant from the queue is reported only after its first renewal, or a recent extension;
+//! - a durable lock is reported only with a deadline that counts from a confirmed request;
 //! - a grant that arrives after a cancel, or past its own deadline, is released and never reported;
 //! - a request that times out has an unknown outcome, and is retried with its id and a new number;
 //! - a renewal that succeeds after its timeout counts from its own send time;
@@ -152,6 +153,8 @@ pub struct Request {
     pub no: ReqNo,
     /// The operation and its parameters.
     pub verb: Verb,
+    /// Where its effect must be stored before the store confirms it.
+    pub durability: Durability,
     /// When the request times out.
     pub io_deadline: Instant,
 }
@@ -285,6 +288,11 @@ impl Start {
     fn needs_full_ttl(&self) -> bool {
         self.full_ttl || self.policy.renew == Renewal::Off
     }
+
+    /// True if the replicas or the disk must confirm a grant.
+    fn is_durable(&self) -> bool {
+        self.policy.durability != Durability::Server
+    }
 }
 
 #[derive(Debug)]
@@ -385,7 +393,7 @@ impl<E: RequestError> Holder<E> {
 
     /// True if the hold needs an early renewal to prepare for `hand_offs` hand-offs.
     pub(crate) fn needs_refresh(&self, now: Instant, hand_offs: u32) -> bool {
-        matches!(&self.phase, Phase::Held(hold) if hold.needs_refresh(now, hand_offs))
+        matches!(&self.phase, Phase::Held(hold) if hold.needs_refresh(&self.params, now, hand_offs))
     }
 
     /// The send time of the last successful renewal, if its reply said that no other claim waits.
@@ -598,7 +606,7 @@ impl<E: RequestError> Holder<E> {
     fn on_late_reply(&mut self, now: Instant, call: Call, reply: Reply<E>) {
         // A late renewal counts only for a hold that a task already has. No task starts its work on
         // a late reply, since its lease would be short.
-        let is_in_use = matches!(&self.phase, Phase::Held(hold) if hold.is_reported);
+        let is_in_use = self.is_in_use();
         // A late release counts only if no other request was sent since, whose reply would decide.
         let is_last_release = self.awaits_every_reply && call.no == ReqNo(self.last_req_no);
 
@@ -624,12 +632,14 @@ impl<E: RequestError> Holder<E> {
             Verb::Renew { detached, tokens } => (detached, tokens),
             Verb::Claim(_) | Verb::Release { .. } => (false, 0),
         };
+        let is_confirmed = self.needs_confirmation(verb);
         let call = Call {
             no,
             sent_at: now,
             io_deadline: now + self.request_timeout(verb),
             detached,
             tokens,
+            is_confirmed,
         };
 
         match verb {
@@ -645,11 +655,35 @@ impl<E: RequestError> Holder<E> {
             Verb::Release { .. } => self.calls.release = Some(call),
         }
 
+        let durability = if is_confirmed {
+            self.params.policy.durability
+        } else {
+            Durability::Server
+        };
         Request {
             no,
             verb,
+            durability,
             io_deadline: call.io_deadline,
         }
+    }
+
+    /// True if the policy's durability applies to this request.
+    fn needs_confirmation(&self, verb: Verb) -> bool {
+        if !self.params.policy.confirms_only_grants {
+            return true;
+        }
+
+        match verb {
+            Verb::Claim(_) => true,
+            Verb::Renew { detached, .. } => detached || !self.is_in_use(),
+            Verb::Release { .. } => false,
+        }
+    }
+
+    /// True while a task has the lock.
+    fn is_in_use(&self) -> bool {
+        matches!(&self.phase, Phase::Held(hold) if hold.is_reported)
     }
 
     /// Usually one heartbeat interval, and less for a release that only confirms a loss.
@@ -661,10 +695,7 @@ impl<E: RequestError> Holder<E> {
             }
             // A non-blocking claim is not retried, and for a durable lock it may first have to open
             // the connection on which the grant is confirmed. With a distant server, that is slow.
-            (_, Verb::Claim(_))
-                if self.params.wait == Wait::Once
-                    && self.params.policy.durability != Durability::Server =>
-            {
+            (_, Verb::Claim(_)) if self.params.wait == Wait::Once && self.params.is_durable() => {
                 (self.params.policy.ttl / 3).min(Duration::from_secs(5))
             }
             // The reply waits until the server has synced its disk. The server may do so only once

@@ -18,6 +18,8 @@ pub(super) struct Call {
     pub(super) detached: bool,
     /// How many tokens the renewal requested.
     pub(super) tokens: u32,
+    /// True if a successful reply shows that the lease is as durable as the policy requires.
+    pub(super) is_confirmed: bool,
 }
 
 impl Call {

@@ -34,7 +34,7 @@ pub(crate) use renew::lease_terms;
 pub(crate) use resume::ResumedHold;
 
 use crate::engine::labels::Labels;
-use crate::engine::{Engine, Event, EventSender, Monitoring, PendingReplies};
+use crate::engine::{Engine, Event, EventSender, Monitoring, PendingReplies, UrlReplicas};
 use crate::error::Error;
 use crate::observers::observer::{EventKind, LockEvent};
 use crate::runtime::{Runtime, Unpoisoned};
@@ -70,6 +70,7 @@ pub(crate) struct Driver {
     runtime: Runtime,
     client_id: u64,
     timing: Timing,
+    url_replicas: Option<UrlReplicas>,
     observers: Observers,
     /// The labels of single claims, which the engine adds to the client info that it stores.
     labels: Labels,
@@ -167,6 +168,7 @@ impl Driver {
         let driver = Arc::new(Driver {
             #[cfg(feature = "_simulation")]
             deadline_task: deadlines::DeadlineTask::start(&parts.runtime),
+            url_replicas: parts.engine.capabilities().url_replicas,
             engine: parts.engine,
             runtime: parts.runtime,
             client_id: parts.client_id,

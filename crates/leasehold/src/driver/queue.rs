@@ -122,7 +122,7 @@ impl LockQueue {
     pub(super) fn new(spec: LockSpec, mode: QueueMode, driver: &Driver) -> Arc<LockQueue> {
         let options = QueueOptions {
             want: spec.permits,
-            policy: spec.policy,
+            policy: driver.with_url_replicas(spec.policy),
             timing: driver.timing,
             waits: mode == QueueMode::Wait,
             full_ttl: spec.full_ttl,
@@ -404,7 +404,6 @@ impl QueueStep<'_> {
         let LockSpec {
             resource,
             permits,
-            policy,
             resumed,
             ..
         } = &self.queue.spec;
@@ -451,7 +450,7 @@ impl QueueStep<'_> {
                 *permits
             },
             terms,
-            durability: policy.durability,
+            durability: request.durability,
             operation,
             awaited: self.awaited && !is_renewal,
             deadline: request.io_deadline,

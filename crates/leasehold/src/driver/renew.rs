@@ -20,6 +20,14 @@ impl Driver {
         }
     }
 
+    /// Returns the policy with the durability that the store's URL gives to every lock.
+    pub(crate) fn with_url_replicas(&self, policy: HoldPolicy) -> HoldPolicy {
+        match self.url_replicas {
+            Some(replicas) => replicas.apply(policy),
+            None => policy,
+        }
+    }
+
     /// Sends a renewal and waits for its reply.
     pub(crate) async fn renew(&self, request: Request) -> Result<RenewReply, Error> {
         let resource = request.resource.clone();

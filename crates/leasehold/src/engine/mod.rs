@@ -7,11 +7,13 @@ pub(crate) mod location;
 pub(crate) mod overload;
 mod overload_marks;
 mod pending_replies;
+mod url_replicas;
 pub(crate) mod usage;
 
 pub(crate) use events::{DeferEvents, Monitoring, Parked};
 pub use events::{Event, EventSender};
 pub(crate) use pending_replies::PendingReplies;
+pub(crate) use url_replicas::UrlReplicas;
 pub use usage::{ClientUsage, LockUsage, Usage};
 
 use leasehold_core::HoldPolicy;
@@ -283,6 +285,8 @@ pub struct Capabilities {
     /// The value of `max_heartbeat_interval`, under its earlier name.
     #[doc(hidden)]
     pub longest_beat: Duration,
+    /// The replicas for which a lock waits unless it has a durability of its own.
+    pub(crate) url_replicas: Option<UrlReplicas>,
 }
 
 impl Capabilities {
@@ -311,6 +315,7 @@ impl Capabilities {
             durability: false,
             keeps_free_locks: false,
             longest_beat: HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL,
+            url_replicas: None,
         }
     }
 
@@ -353,7 +358,8 @@ pub struct Request {
     pub want: PermitRequest,
     /// The terms of its lease.
     pub terms: LeaseTerms,
-    /// Where a grant or a renewal must be stored before the store confirms it.
+    /// Where a grant or a renewal must be stored before the store confirms it. A pushed grant is
+    /// not confirmed, so it counts only after a renewal.
     pub durability: Durability,
     /// The operation to execute.
     pub operation: Operation,

@@ -141,7 +141,7 @@ impl DetachedHold {
             renewal,
         );
         let permits = driver.all_held_permits();
-        let durability = policy.durability;
+        let durability = driver.with_url_replicas(*policy).durability;
         let reply = driver
             .renew(Request {
                 want: permits,

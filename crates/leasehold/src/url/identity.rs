@@ -12,7 +12,7 @@
 //! Nested runs therefore also compare an exact fingerprint, if both have one.
 
 use super::opt_out::{UNVERIFIED_TLS, is_prefer_tls, is_redis_verify_option};
-use super::parse::{Url, is_same_option};
+use super::parse::{Url, has_name, is_same_option};
 use super::redact::with_options;
 use super::scheme::Scheme;
 
@@ -69,7 +69,23 @@ impl Url<'_> {
         let authority = self.tail.split(['/', '?', '#']).next().unwrap_or_default();
         let at = authority.rfind('@').or_else(|| self.tail.rfind('@'));
         let url = self.split_at(if self.has_slashes() { at } else { None });
-        without_tls_options(&format!("{}{}", self.head, url.without_secrets()))
+        let identity = without_tls_options(&format!("{}{}", self.head, url.without_secrets()));
+
+        // Clients with and without `replicas` share their locks.
+        if self.replicas().is_some() {
+            return filter_options(&identity, |option| !has_name(option, "replicas"));
+        }
+        identity
+    }
+
+    /// Returns the value of the option `replicas` of a Redis URL, as it is written.
+    #[doc(hidden)]
+    pub fn replicas(&self) -> Option<&str> {
+        if !self.scheme().is_some_and(Scheme::is_redis) {
+            return None;
+        }
+        let option = self.options().find(|option| has_name(option, "replicas"))?;
+        Some(option.split_once('=').map_or("", |(_, value)| value))
     }
 
     /// Returns the name under which a fallback's database knows this Redis store. White space is
@@ -161,6 +177,30 @@ mod tests {
                 (literal, identity)
             );
         }
+    }
+
+    #[test]
+    fn replicas_are_no_part_of_the_identity() {
+        for (with, without) in [
+            ("redis://h?replicas=auto", "redis://h"),
+            ("rediss://h/1?Replicas=2&prefix=a", "rediss://h/1?prefix=a"),
+            (
+                "redis+sentinel://a,b/m?replicas=1",
+                "redis+sentinel://a,b/m",
+            ),
+            ("redis+cluster://a,b?replicas=auto", "redis+cluster://a,b"),
+            ("redis+unix:///s?db=1&replicas=1", "redis+unix:///s?db=1"),
+        ] {
+            let with = Url::parse(with);
+            let without = Url::parse(without);
+
+            assert_eq!(with.identity(), without.identity());
+            assert_eq!(with.literal_identity(), without.literal_identity());
+        }
+        assert_eq!(
+            Url::parse("memory:a?replicas=1").identity(),
+            "memory:a?replicas=1"
+        );
     }
 
     #[test]

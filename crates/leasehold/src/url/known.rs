@@ -45,9 +45,9 @@ const STORE_OPTIONS: &[&str] = &[
     "access_lease_ms", "built_in_roots", "ca", "cert", "channel_binding", "db", "dbname",
     "enable_cleartext_plugin", "first_store", "host", "hostaddr", "key", "load_balance_hosts",
     "lock_schema", "max_ttl", "passfile", "port", "prefer_socket", "prefix", "readOnly",
-    "require_ssl", "schema", "secure_auth", "socket", "ssl-ca", "ssl_ca_certs", "sslcert",
-    "ssl_certfile", "sslkey", "ssl_keyfile", "sslnegotiation", "sslrootcert", "unix_socket",
-    "verify_ca", "verify_identity",
+    "replicas", "require_ssl", "schema", "secure_auth", "socket", "ssl-ca", "ssl_ca_certs",
+    "sslcert", "ssl_certfile", "sslkey", "ssl_keyfile", "sslnegotiation", "sslrootcert",
+    "unix_socket", "verify_ca", "verify_identity",
 ];
 
 #[rustfmt::skip]

@@ -2,6 +2,7 @@
 
 mod acquire;
 mod cooldown;
+mod durable;
 mod extension;
 mod hand_off;
 mod hold;

@@ -87,6 +87,12 @@ impl Config {
             ));
         }
 
+        if Url::parse(url).replicas().is_some() {
+            return Err(Error::config(
+                "a client with a fallback cannot wait for replicas: remove the option replicas from the URL, or the fallback",
+            ));
+        }
+
         let scheme = Url::parse(url).scheme();
         let first = match scheme {
             Some(Scheme::Memory) => url.to_owned(),

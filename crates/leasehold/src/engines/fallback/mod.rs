@@ -197,6 +197,7 @@ impl Engine for FallbackEngine {
 
         Capabilities {
             durability: false,
+            url_replicas: None,
             keeps_free_locks: first.keeps_free_locks || second.keeps_free_locks,
             name: "fallback",
             reach: second.reach,

@@ -148,6 +148,7 @@ impl RedisEngine {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.locks.warnings.locked().clone();
         warnings.extend(self.locks.fallback_warning());
+        warnings.extend(self.locks.replica_loss.warning());
         warnings
     }
 }
@@ -177,6 +178,7 @@ impl Engine for RedisEngine {
             permits: true,
             push,
             durability: true,
+            url_replicas: self.locks.servers.url_replicas(),
             one_token_order,
             ..with_queue
         }

@@ -2,6 +2,7 @@
 
 use super::server::{Denial, Server};
 use crate::engines::redis::transport::handshake::check_version;
+use crate::engines::redis::transport::online_replicas::replica_field;
 use crate::finding::Finding;
 use crate::finding::text;
 use crate::url::{Url, with_options};
@@ -185,13 +186,6 @@ pub(super) fn replica_addresses(server: &Server) -> Vec<(String, u16)> {
     };
     let lines = (0..).map_while(|i| server.info(&format!("slave{i}")));
     lines.filter_map(address).collect()
-}
-
-/// Returns a field of a replica's line in `INFO`, such as
-/// `ip=10.0.0.2,port=6379,state=online,offset=1234,lag=0`.
-fn replica_field<'s>(line: &'s str, name: &str) -> Option<&'s str> {
-    line.split(',')
-        .find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
 }
 
 /// Returns true if a replica is not fully synced, or was silent for longer than a failover takes.

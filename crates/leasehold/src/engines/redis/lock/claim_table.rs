@@ -8,7 +8,7 @@
 use crate::engine::Request;
 use crate::engines::record::claims::RecentLocks;
 use crate::engines::redis::transport::connection::Connection;
-use leasehold_core::{ClaimId, Durability, Instant, ReqNo, ResourceName, Token};
+use leasehold_core::{ClaimId, Instant, ReqNo, ResourceName, Token};
 use leasehold_wire::{Change, HoldState};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
@@ -57,8 +57,8 @@ struct OpenClaim {
     /// True once it has requested *spare* tokens, with which its client passes the lock between
     /// tasks. Its renewals must then report whether other clients wait, so they are not batched.
     hands_off: bool,
-    /// Its latest request, if a grant must be confirmed as durable.
-    durable_request: Option<Box<Request>>,
+    /// True once a durable renewal has confirmed its grant from the queue.
+    is_confirmed: bool,
     /// The state and the token that were last passed to the registry.
     registered: Option<(HoldState, Option<Token>)>,
 }
@@ -117,15 +117,11 @@ impl ClaimTable {
             lifetime,
             was_sent: false,
             hands_off: false,
-            durable_request: None,
+            is_confirmed: false,
             registered: None,
         });
 
         open.latest = request.number;
-        if request.durability != Durability::Server {
-            open.durable_request = Some(Box::new(request.clone()));
-        }
-
         open
     }
 
@@ -235,8 +231,17 @@ impl ClaimTable {
             .is_some_and(|(_, at)| now.since(at) <= release.terms.max_extension_age())
     }
 
-    pub(crate) fn durable_request(&self, claim: ClaimId) -> Option<Request> {
-        Some(*self.open.get(&claim)?.durable_request.clone()?)
+    /// True if the claim has a grant from the queue that no durable renewal has confirmed.
+    pub(crate) fn has_unconfirmed_grant(&self, claim: ClaimId) -> bool {
+        self.open
+            .get(&claim)
+            .is_some_and(|open| open.pushed_grant.is_some() && !open.is_confirmed)
+    }
+
+    pub(crate) fn mark_confirmed(&mut self, claim: ClaimId) {
+        if let Some(open) = self.open.get_mut(&claim) {
+            open.is_confirmed = true;
+        }
     }
 
     /// Moves a request in flight to the connection to which a Cluster has redirected it.

@@ -5,13 +5,14 @@
 //! the last script always writes.
 
 use super::locks::Locks;
-use crate::engine::{Parked, Request};
+use crate::engine::{Operation, Parked, Request, UrlReplicas};
 use crate::engines::record::lost_before_durable;
 use crate::engines::redis::transport::confirmations::OnConfirmed;
+use crate::engines::redis::transport::node::Node;
 use crate::engines::redis::transport::servers::Servers;
 use crate::error::Error;
 use leasehold_core::{Durability, ResourceName};
-use leasehold_wire::{Call, RenewOutcome, Reply, raise, renew};
+use leasehold_wire::{Call, RenewOutcome, Reply, raise, raise_to, renew};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -57,10 +58,13 @@ impl Locks {
         );
     }
 
-    /// Runs the script `read`, and passes its reply to `on_done` once what it read is durable.
-    pub(crate) fn read_durably(&self, request: Request, read: Call, on_done: OnConfirmed) {
-        let raise = raise(&self.keys(&request).counter);
-        self.confirm(request, vec![read, raise], on_done);
+    /// Runs a script, and passes its reply to `on_done` once what it read or wrote is durable.
+    pub(crate) fn call_durably(&self, request: Request, call: Call, on_done: OnConfirmed) {
+        // After a failover, the new primary may have granted the lock to the same waiter, with a
+        // smaller token than the one that the old primary pushed.
+        let seen = self.seen_token(&request.resource);
+        let raise = raise_to(&self.keys(&request).counter, seen);
+        self.confirm(request, vec![call, raise], on_done);
     }
 
     fn confirm(&self, request: Request, calls: Vec<Call>, on_done: OnConfirmed) {
@@ -72,7 +76,11 @@ impl Locks {
                     .into_iter()
                     .map(|call| self.declare_keys(call))
                     .collect();
-                node.confirm(request, calls, self.refresh_slots_on_error(on_done))
+                let mut on_done = self.refresh_slots_on_error(on_done);
+                if self.is_auto(&request) {
+                    on_done = self.warn_of_replica_loss(&node, on_done);
+                }
+                node.confirm(request, calls, on_done)
             }
             Err(error) => on_done(Err(error.with_unknown_outcome())),
         }
@@ -94,6 +102,39 @@ impl Locks {
             }
             on_done(reply);
         })
+    }
+
+    fn warn_of_replica_loss(&self, node: &Arc<Node>, on_done: OnConfirmed) -> OnConfirmed {
+        let replica_loss = Arc::clone(&self.replica_loss);
+        let node = Arc::downgrade(node);
+
+        Box::new(move |reply| {
+            if reply.is_ok()
+                && let Some(node) = node.upgrade()
+            {
+                replica_loss.check(&node);
+            }
+            on_done(reply);
+        })
+    }
+
+    /// True if `replicas=auto` confirms this request.
+    pub(super) fn is_auto(&self, request: &Request) -> bool {
+        request.durability == UrlReplicas::AUTO_DURABILITY
+            && self.servers.url_replicas() == Some(UrlReplicas::Auto)
+    }
+
+    /// Returns the error for a waiter's first request if the replicas were just found silent. The
+    /// waiter retries, and meanwhile knows why it has no lock, in case it times out.
+    pub(super) fn recent_silence(&self, request: &Request) -> Option<Error> {
+        let is_new_waiter =
+            matches!(request.operation, Operation::Claim(options) if options.first && options.wait);
+        if !is_new_waiter || !self.is_auto(request) {
+            return None;
+        }
+
+        let node = self.servers.node_for(self.slot(&request.resource)).ok()?;
+        node.confirmations.recent_silence(self.runtime.now())
     }
 
     /// True if the replicas or the disk did not confirm the last write in time.

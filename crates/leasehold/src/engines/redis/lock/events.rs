@@ -89,6 +89,7 @@ impl Locks {
             rejects_scripts: AtomicBool::new(false),
             rejects_info: AtomicBool::new(false),
             warnings: Mutex::default(),
+            replica_loss: Arc::default(),
             has_fallback_clients: AtomicBool::new(false),
             registry_wake: Notify::new(),
             registry_stale: AtomicBool::new(false),

@@ -14,6 +14,7 @@ use super::notifications::Notifications;
 use super::pause::DelayedRequests;
 use super::permits::Permits;
 use super::release::Fanout;
+use super::replica_loss::ReplicaLoss;
 use super::tokens::CounterBounds;
 use crate::engine::{EventSender, Operation, Reply, Request, map_error};
 use crate::engines::redis::transport::connection::{Connection, NoReply, OnReply, Values};
@@ -61,6 +62,7 @@ pub(crate) struct Locks {
     /// True once a server has rejected `INFO`, with which monitors detect a restart or a flush.
     pub(crate) rejects_info: AtomicBool,
     pub(crate) warnings: Mutex<Vec<String>>,
+    pub(crate) replica_loss: Arc<ReplicaLoss>,
     /// True once a handshake with any node has found clients that use a fallback.
     pub(crate) has_fallback_clients: AtomicBool,
     pub(crate) closing: AtomicBool,
@@ -143,6 +145,9 @@ impl Locks {
     pub(super) fn send_now(self: &Arc<Locks>, request: Request) -> Option<Reply> {
         if self.is_closing() {
             return reject(&request, Error::unavailable("the engine is closed"));
+        }
+        if let Some(error) = self.recent_silence(&request) {
+            return reject(&request, error);
         }
         if self.is_for_permits(&request) {
             return self.send_to_permits(request);

@@ -81,30 +81,14 @@ impl Locks {
             Some(grant.token)
         };
         let wake = claims.set_state(claim, HoldState::Held, token, now);
-        let durable = claims.durable_request(claim);
         drop(claims);
 
         if wake {
             self.registry_wake.notify_one();
         }
 
-        let Some(mut request) = durable else {
-            return self.events.send(Event::Granted(grant));
-        };
-
-        // The grant of a durable lock is reported only once the replicas or the disk confirm it.
-        // That needs a new deadline, since the stored request may be overdue. The server grants
-        // only a queue entry that has a heartbeat interval left, so the lease began with that
-        // much.
-        request.deadline = now + request.terms.heartbeat_interval();
-        let events = self.events.clone();
-        self.when_durable(request, move |confirmed| {
-            // On failure, the reply to the next request reports the cause.
-            events.send(match confirmed {
-                Ok(()) => Event::Granted(grant),
-                Err(_) => Event::AskAgain(claim),
-            });
-        });
+        // A durable lock reaches no task before its first renewal, which confirms it.
+        self.events.send(Event::Granted(grant));
     }
 
     pub(super) fn raise_and_retry(self: &Arc<Locks>, claim: ClaimId, resource: ResourceName) {

@@ -16,6 +16,7 @@ pub(super) mod redirects;
 pub(super) mod registry;
 pub(super) mod release;
 mod renew;
+mod replica_loss;
 pub(super) mod tokens;
 pub(super) mod tracking;
 

@@ -90,11 +90,6 @@ impl Locks {
         };
 
         match Notification::parse(text) {
-            // A durable grant must be on the replicas or the disk before it is reported. So the
-            // claim repeats its request, whose reply waits for that.
-            Some(Event::Granted(grant)) if self.claims().durable_request(grant.claim).is_some() => {
-                self.events.send(Event::AskAgain(grant.claim))
-            }
             Some(Event::Granted(grant)) => self.on_record_grant(grant),
             _ => permits.claims.on_notification(text),
         }
@@ -490,7 +485,7 @@ impl RecordStore for RedisRecords {
         let read = create(locks.keys(request), READ_ONLY);
 
         // The receiver may have been dropped.
-        locks.read_durably(
+        locks.call_durably(
             request.clone(),
             read,
             Box::new(|reply| drop(sender.send(reply))),

@@ -3,6 +3,10 @@
 //! A *plain* renewal only extends the lease, and the connection batches it with others. The full
 //! script also reports whether other claims wait, and draws the spare tokens with which the holder
 //! passes the lock between its client's tasks.
+//!
+//! The renewal that gives a durable lock to a task is its own confirmation, which saves a round
+//! trip. Other durable renewals are confirmed afterwards, so that a holder learns of a loss even
+//! while the replicas or the disk lag.
 
 use super::locks::{Locks, Script, SendKind};
 use crate::engine::{Operation, Reply, Request};
@@ -10,6 +14,7 @@ use crate::engines::redis::transport::batch::PlainRenewal;
 use crate::engines::redis::transport::connection::{Connection, Values};
 use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::node::IO_TIMEOUT;
+use crate::error::Error;
 use leasehold_core::{ClaimId, Durability, LeaseSpan, ReleaseMode, RenewReply, Renewed};
 use leasehold_wire::{RenewOutcome, Reply as WireReply, release, renew};
 use redis::Value;
@@ -30,19 +35,22 @@ impl Locks {
         // A plain renewal does not report waiters, which only a claim with several tasks needs to
         // know. It may overtake other requests, so the claim must have none in flight. Detached
         // holds, lock delays and durable locks all need more than a new expiry.
+        let is_detached = matches!(request.operation, Operation::Renew { detached: true, .. });
+        let is_durable = request.durability != Durability::Server;
         let is_plain = claims.has_single_task(request.claim)
             && !has_claim_in_flight
-            && matches!(
-                request.operation,
-                Operation::Renew {
-                    detached: false,
-                    ..
-                }
-            )
+            && !is_detached
             && request.terms.lock_delay.is_zero()
-            && request.durability == Durability::Server;
+            && !is_durable;
+
+        // `replicas=auto` confirms a renewal of a live claim only if a task waits for it.
+        let precedes_task = claims.has_unconfirmed_grant(request.claim)
+            || (self.is_auto(&request) && claims.is_open(request.claim));
         drop(claims);
 
+        if is_durable && precedes_task && !is_detached {
+            return self.renew_durably(request, tokens);
+        }
         if is_plain && conn.features().may_batch {
             return self.send_plain_renewal(request, conn);
         }
@@ -53,6 +61,49 @@ impl Locks {
             SendKind::First,
             false,
         );
+    }
+
+    /// Renews on the connection that waits for the replicas or the disk. So the server that
+    /// confirms the lease and the tokens is the one that has issued them.
+    fn renew_durably(self: &Arc<Locks>, request: Request, tokens: u32) {
+        let call = renew(self.keys(&request), request.claim, request.terms, tokens);
+        let seen = self.seen_token(&request.resource);
+        let locks = Arc::clone(self);
+
+        self.call_durably(
+            request.clone(),
+            call,
+            Box::new(move |reply| {
+                let reply =
+                    reply.and_then(|reply| locks.on_durable_renewal(&request, &reply, seen));
+                locks.reply(&request, Reply::Renew(reply));
+            }),
+        );
+    }
+
+    fn on_durable_renewal(
+        &self,
+        request: &Request,
+        reply: &WireReply,
+        seen: u64,
+    ) -> Result<RenewReply, Error> {
+        let outcome = RenewOutcome::read(reply)
+            .map_err(|malformed| CommandError::from(malformed).into_error(&self.space))?;
+        let RenewOutcome::Renewed {
+            others_wait,
+            tokens: (last_token, token_count),
+        } = outcome
+        else {
+            // The claim's release follows, and passes a free lock to the next waiter.
+            return Ok(RenewReply::Lost);
+        };
+
+        self.claims().mark_confirmed(request.claim);
+        Ok(RenewReply::Renewed(Renewed {
+            bound: LeaseSpan::FromSend(request.terms.ttl),
+            block: self.accept_block(&request.resource, last_token, token_count, seen),
+            others_wait,
+        }))
     }
 
     fn renew_script(&self, request: Request, tokens: u32, conn: Arc<Connection>) -> Script {

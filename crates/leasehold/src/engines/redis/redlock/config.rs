@@ -3,7 +3,7 @@
 use super::NAME;
 use crate::engines::redis::transport::config::{Hosts, RedisOptions, Target};
 use crate::error::Error;
-use crate::url::{clean_url, invalid_option};
+use crate::url::{Url, clean_url, invalid_option};
 use leasehold_core::HoldPolicy;
 use std::time::Duration;
 
@@ -36,6 +36,12 @@ impl Config {
 
     pub(super) fn parse_with(url: &str, options: &RedisOptions) -> Result<Config, Error> {
         let url = clean_url(url)?;
+        if Url::parse(&url).replicas().is_some() {
+            return Err(Error::config(
+                "redlock locks on independent servers, and cannot wait for replicas: remove the option replicas from the URL",
+            ));
+        }
+
         let mut hosts = Hosts::parse(&url, "redlocks")?;
         let max_ttl = hosts
             .take_option("max_ttl")?

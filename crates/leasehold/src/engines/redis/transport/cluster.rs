@@ -43,7 +43,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 pub(crate) struct Cluster {
     /// The nodes that the URL names.
-    seeds: Vec<Target>,
+    pub(super) seeds: Vec<Target>,
     client: ClientContext,
     /// The slot of the keys that belong to no single lock: the clients' registries, which `list`
     /// reads.

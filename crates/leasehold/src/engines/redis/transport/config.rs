@@ -2,6 +2,7 @@
 
 use super::sentinel::Sentinels;
 use super::socket::{Connector, Stream};
+use crate::engine::UrlReplicas;
 use crate::error::Error;
 use crate::net::Verify;
 use crate::url::opt_out::{has_insecure_mark, parse_opt_out, parse_verify_demand};
@@ -173,6 +174,7 @@ pub(crate) struct Target {
     pub(crate) db: u32,
     /// The key prefix, from which all names of keys and channels are built.
     pub(crate) space: Space,
+    pub(crate) replicas: Option<UrlReplicas>,
     pub(crate) in_cluster: bool,
     /// True if requests for different locks may share a command. False for the nodes of a Cluster
     /// and the servers of Redlock.
@@ -184,9 +186,9 @@ pub(crate) struct Target {
 
 const SCHEMES: &str = "redis://, rediss://, redis+unix://, redis+sentinel:// and redis+cluster://";
 const ESCAPE_HINT: &str = "write @, /, ?, # and : of a password as %40, %2F, %3F, %23, %3A";
-const TCP_OPTIONS: &[&str] = &["prefix", "db"];
-const TLS_OPTIONS: &[&str] = &["prefix", "db", "ca", "cert", "key"];
-const UNIX_OPTIONS: &[&str] = &["db", "user", "password", "prefix"];
+const TCP_OPTIONS: &[&str] = &["replicas", "prefix", "db"];
+const TLS_OPTIONS: &[&str] = &["replicas", "prefix", "db", "ca", "cert", "key"];
+const UNIX_OPTIONS: &[&str] = &["replicas", "db", "user", "password", "prefix"];
 
 impl Target {
     /// Parses `url`. Errors never contain it, since it may have a password.
@@ -237,6 +239,7 @@ impl Target {
         }
 
         let query = Query::parse(&url, known, options.outer_options)?;
+        let replicas = parse_replicas(&url, &query)?;
         let db = match query.get("db") {
             Some(db) => db,
             None if is_unix => String::new(),
@@ -262,6 +265,7 @@ impl Target {
             credentials: options.credentials.clone(),
             db: parse_database(&url, &db)?,
             space: space.map_err(|error| Error::config(error.to_string()))?,
+            replicas,
             in_cluster: false,
             may_batch: false,
             read_only: false,
@@ -465,6 +469,27 @@ fn parse_database(url: &Url, text: &str) -> Result<u32, Error> {
         .map_err(|_| invalid_option(url.as_str(), "database", text, "a number from 0"))
 }
 
+fn parse_replicas(url: &Url, query: &Query) -> Result<Option<UrlReplicas>, Error> {
+    let Some(text) = query.get("replicas") else {
+        return Ok(None);
+    };
+
+    let value = text.trim_matches([' ', '"', '\'']);
+    if value.eq_ignore_ascii_case("auto") {
+        return Ok(Some(UrlReplicas::Auto));
+    }
+    match value.parse() {
+        Ok(0) => Ok(None),
+        Ok(count) => Ok(Some(UrlReplicas::Count(count))),
+        Err(_) => Err(invalid_option(
+            url.as_str(),
+            "replicas",
+            &text,
+            "auto, or a number from 0 to 255",
+        )),
+    }
+}
+
 fn parse_credentials(url: &Url, query: &Query) -> Result<(Option<String>, Option<Secret>), Error> {
     let user = if url.username().is_empty() {
         query.get("user")
@@ -611,7 +636,7 @@ mod tests {
 
         assert_eq!(
             message("redis://h?foo=1"),
-            "the option \"foo\" of the URL is unknown; valid ones are prefix, db"
+            "the option \"foo\" of the URL is unknown; valid ones are replicas, prefix, db"
         );
         assert_eq!(
             message("redis://h?ca=x"),
@@ -633,6 +658,29 @@ mod tests {
         );
         assert!(message("redis://h?prefix=%7Ba").contains("{tag}"));
         assert!(message("redis://h?prefix=a&prefix=b").contains("twice"));
+    }
+
+    #[test]
+    fn replicas_are_auto_or_a_number() {
+        let auto = Some(UrlReplicas::Auto);
+        for (url, replicas) in [
+            ("redis://h", None),
+            ("redis://h?replicas=0", None),
+            ("redis://h?replicas=2", Some(UrlReplicas::Count(2))),
+            ("redis://h?Replicas=%22AUTO%22", auto),
+            ("redis+sentinel://a,b/main?replicas=auto", auto),
+            ("redis+unix:///s?password=p&replicas=auto", auto),
+        ] {
+            let cleaned = crate::url::clean_url(url).unwrap();
+
+            assert_eq!(parse(&cleaned).unwrap().replicas, replicas, "{url}");
+        }
+
+        for value in ["", "true", "-1", "256", "auto,prefix=a"] {
+            let error = parse(&format!("redis://h?replicas={value}")).unwrap_err();
+
+            assert!(error.to_string().contains("expected auto, or a"), "{error}");
+        }
     }
 
     #[test]

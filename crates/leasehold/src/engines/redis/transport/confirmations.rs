@@ -9,13 +9,16 @@
 //! The dedicated connection may lead to a different server than the one that granted the lock, for
 //! example after a failover. So the caller also sends a script whose reply proves that this server
 //! has the grant.
+//!
+//! With `replicas=auto`, `INFO` follows the write and tells whether there is a replica to wait for.
 
 use super::cluster::Redirect;
 use super::connection::{Connection, Values};
 use super::errors::{CommandError, REPLICA_ERROR};
 use super::node::{ConnKind, Node};
+use super::online_replicas::OnlineReplicas;
 use super::script::{eval_cmd, single_reply, to_replies};
-use crate::engine::Request;
+use crate::engine::{Request, UrlReplicas};
 use crate::error::Error;
 use crate::runtime::Unpoisoned;
 use leasehold_core::{Durability, Instant};
@@ -52,6 +55,8 @@ pub(crate) struct Confirmations {
     /// True if the last confirmation failed. New durable claims are then held back until one
     /// succeeds.
     pub(crate) is_lagging: AtomicBool,
+    /// Only `replicas=auto` updates this.
+    pub(crate) online_replicas: Mutex<OnlineReplicas>,
 }
 
 /// A request that awaits confirmation: a grant, a renewal, or a new claim that is held back until
@@ -73,6 +78,13 @@ impl Confirmations {
         let error = || Error::unavailable("the lock's server is gone").with_unknown_outcome();
         let waiting = mem::take(&mut *self.waiting.locked());
         waiting.into_iter().for_each(|(_, then)| then(Err(error())));
+    }
+
+    /// Returns the error of the last confirmation of `replicas=auto`, if that has just found the
+    /// replicas silent.
+    pub(crate) fn recent_silence(&self, now: Instant) -> Option<Error> {
+        let (at, error) = self.online_replicas.locked().silence.clone()?;
+        (now.since(at) < MAX_REPLICA_LAG).then_some(error)
     }
 
     /// Wakes the confirmation task, so that it exits.
@@ -165,6 +177,10 @@ impl Node {
         let timeout = timeout - (timeout / 4).min(MAX_REPLY_LATENCY);
 
         match batch[0].request.durability {
+            UrlReplicas::AUTO_DURABILITY if self.target.replicas == Some(UrlReplicas::Auto) => {
+                self.wait_for_online_replica(conn, batch, timeout.min(MAX_REPLICA_LAG))
+                    .await
+            }
             // Such a lock needs no confirmation.
             Durability::Server => Ok(batch.iter().map(|_| Ok(Reply::Nil)).collect()),
             Durability::Replicas(required) => {
@@ -214,6 +230,114 @@ impl Node {
             Ok(_) => Ok(written),
             Err(error) => Err(error.into_error(&self.target.space)),
         }
+    }
+
+    async fn wait_for_online_replica(
+        &self,
+        conn: &Connection,
+        batch: &[Unconfirmed],
+        timeout: Duration,
+    ) -> Result<BatchResults, Error> {
+        let deadline = self.runtime.now() + timeout + MAX_REPLY_DELAY;
+        let replicas = &self.confirmations.online_replicas;
+        let wait = |count: u64| conn.request(&[wait_cmd("WAIT", &[count], timeout)], deadline);
+
+        let mut commands = write_commands(batch);
+        commands.push(cmd("INFO").arg("replication").clone());
+
+        // Expect the replicas of the last confirmation. `WAIT 0` returns at once, and still shows
+        // whether the server allows the command.
+        let expects_replica = !replicas.locked().addresses().is_empty();
+        let written = conn.request(&commands, deadline);
+        let wait_reply = wait(expects_replica.into());
+        let (written, [info]) = self.split_replies(conn, batch, written.await)?;
+
+        let has_replica = self.update_online_replicas(info)?;
+        if expects_replica && !has_replica {
+            // The pending `WAIT` would block the next one.
+            conn.close();
+            return Ok(written);
+        }
+
+        let mut acked = self.read_wait_reply(wait_reply.await)?;
+        if !has_replica {
+            return Ok(written);
+        }
+        if acked == 0 && !expects_replica {
+            acked = self.read_wait_reply(wait(1).await)?;
+        }
+
+        let mut replicas = replicas.locked();
+        if acked > 0 {
+            replicas.on_acknowledged();
+            return Ok(written);
+        }
+
+        let error = Error::unavailable(format!(
+            "no replica of {:?} confirmed the lock in time: with replicas=auto, no lock is granted until {} responds, or the primary drops it after repl-timeout",
+            self.target.address,
+            replicas.addresses().join(" or ")
+        ));
+        replicas.silence = Some((self.runtime.now(), error.clone()));
+        Err(error)
+    }
+
+    /// Reads the reply to `INFO replication`. Returns true if a replica is online.
+    fn update_online_replicas(&self, info: Reply) -> Result<bool, Error> {
+        if matches!(info, Reply::Error(..)) {
+            return Err(self.auto_command_error(CommandError::rejected(info, "INFO")));
+        }
+        let (Some(connected), Reply::Bytes(text)) = (connected_replicas(&info), &info) else {
+            return Err(Error::unsupported(
+                "replicas=auto needs a server that reports its replicas in INFO replication: remove the option from the URL",
+            ));
+        };
+
+        let mut replicas = self.confirmations.online_replicas.locked();
+        replicas.silence = None;
+        replicas.update(
+            &String::from_utf8_lossy(text),
+            connected,
+            self.runtime.now(),
+        );
+        Ok(!replicas.addresses().is_empty())
+    }
+
+    /// Returns how many replicas have the write.
+    fn read_wait_reply(&self, values: Values) -> Result<i64, Error> {
+        match single_reply(values, "WAIT") {
+            Ok(Reply::Int(acked)) => Ok(acked),
+            Ok(other) => Err(CommandError::rejected(other, "WAIT").into_error(&self.target.space)),
+            Err(error) => Err(self.auto_command_error(error)),
+        }
+    }
+
+    /// Explains the failure of a command without which `replicas=auto` cannot work.
+    fn auto_command_error(&self, error: CommandError) -> Error {
+        let CommandError::Rejected { code, detail, name } = &error else {
+            return error.into_error(&self.target.space);
+        };
+
+        if code == "NOPERM" {
+            return Error::permission(format!(
+                "replicas=auto needs the command {name}, which this user may not run: add +wait +info to its ACL"
+            ));
+        }
+
+        let detail = detail.to_ascii_lowercase();
+        let phrases = [
+            "unknown command",
+            "unsupported",
+            "not supported",
+            "not allowed",
+        ];
+        if phrases.iter().any(|phrase| detail.contains(phrase)) {
+            return Error::unsupported(format!(
+                "replicas=auto needs the command {name}, which this server does not offer: remove the option from the URL"
+            ));
+        }
+
+        error.into_error(&self.target.space)
     }
 
     async fn wait_for_disk(

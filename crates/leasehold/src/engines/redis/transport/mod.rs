@@ -12,6 +12,7 @@ mod fallback_clients;
 pub(super) mod features;
 pub(super) mod handshake;
 pub(super) mod node;
+pub(super) mod online_replicas;
 mod request_queue;
 mod round_trip;
 pub(super) mod script;

@@ -6,6 +6,7 @@ use super::connection::Connection;
 use super::errors::{CommandError, REPLICA_ERROR};
 use super::failover::FailoverTracker;
 use super::node::Node;
+use crate::engine::UrlReplicas;
 use crate::error::Error;
 use std::sync::Arc;
 
@@ -45,6 +46,13 @@ impl Servers {
             return Some(&sentinels.failovers);
         }
         None
+    }
+
+    pub(crate) fn url_replicas(&self) -> Option<UrlReplicas> {
+        match self {
+            Servers::One(node) => node.target.replicas,
+            Servers::Cluster(cluster) => cluster.seeds[0].replicas,
+        }
     }
 
     pub(crate) fn is_owner(&self, node: &Arc<Node>, slot: Option<u16>) -> bool {

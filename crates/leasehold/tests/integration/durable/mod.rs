@@ -1,6 +1,8 @@
 //! Locks that count as held only once replicas, or the disk, have them.
 #![cfg(feature = "redis")]
 
+mod url;
+
 use crate::support::redis::{RedisServer, residue};
 use leasehold::{Client, Durability, ErrorKind, LossReason, Mutex};
 use leasehold_testkit::proxy::Proxy;
@@ -13,8 +15,16 @@ fn start_with_replica() -> (RedisServer, RedisServer) {
     let primary = RedisServer::start_with(&["--repl-diskless-sync-delay", "0"]);
     let port = primary.port().to_string();
     let replica = RedisServer::start_with(&["--replicaof", "127.0.0.1", &port]);
-    wait_until_linked(&replica);
+    wait_until_acknowledging(&primary);
     (primary, replica)
+}
+
+/// A replica reports its link as up a moment before the primary counts it as online.
+fn wait_until_acknowledging(primary: &RedisServer) {
+    let mut commands = redis::pipe();
+    commands.set("probe", 1).del("probe");
+    commands.cmd("WAIT").arg(1).arg(0);
+    commands.exec(&mut primary.connection()).unwrap();
 }
 
 fn lock(client: &Client, name: &str, durability: Durability) -> Mutex {

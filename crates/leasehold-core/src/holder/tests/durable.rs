@@ -1,0 +1,117 @@
+//! Durable locks reach a task only with a confirmed lease.
+
+use super::*;
+
+const CONFIRMED: Durability = Durability::Replicas(1);
+
+fn confirming_only_grants(ttl: Duration) -> HoldPolicy {
+    HoldPolicy {
+        durability: CONFIRMED,
+        confirms_only_grants: true,
+        ..HoldPolicy::with_ttl(ttl)
+    }
+}
+
+fn with_pushed_grant(policy: HoldPolicy) -> TimedHolder {
+    let mut sim = TimedHolder::new(Wait::Until(Instant::FAR), policy, false);
+    let claim = sim.request();
+    assert_eq!(claim.durability, CONFIRMED);
+    sim.claim_reply(claim.no, ClaimReply::Queued(blocker(60_000)));
+    sim.events();
+
+    let grant = sim.make_grant(LeaseSpan::FromClaim(claim.no));
+    sim.handle(Input::Granted(grant));
+    sim
+}
+
+/// A holder whose confirmed grant came with spare tokens.
+fn with_spare_tokens() -> TimedHolder {
+    let policy = confirming_only_grants(TTL);
+    let mut sim = TimedHolder::new(Wait::Until(Instant::FAR), policy, false);
+    let claim = sim.request();
+    let grant = Grant {
+        spare: 2,
+        ..sim.make_grant(LeaseSpan::FromSend(TTL))
+    };
+    sim.claim_reply(claim.no, ClaimReply::Granted(grant));
+    sim.events();
+    sim
+}
+
+#[test]
+fn pushed_grant_needs_confirmed_renewal_with_any_ttl() {
+    for ttl in [HoldPolicy::MIN_TTL, TTL] {
+        let mut sim = with_pushed_grant(confirming_only_grants(ttl));
+        assert_eq!(sim.events(), []);
+
+        let renewal = sim.request();
+        sim.reply_renewed(renewal.no, None, false);
+
+        assert_eq!(renewal.durability, CONFIRMED);
+        assert_eq!(sim.events(), [Event::Granted(token(7))]);
+    }
+}
+
+#[test]
+fn grant_that_cannot_be_confirmed_is_released() {
+    let mut sim = with_pushed_grant(confirming_only_grants(TTL));
+
+    for _ in 0..2 {
+        sim.advance_to_wake();
+        let renewal = sim.request();
+        sim.handle(Input::Reply(renewal.no, Reply::Renew(Err(Fault::Down))));
+    }
+
+    assert!(sim.events().contains(&Event::Failed(Failed::GrantTooLate)));
+    assert!(matches!(sim.request().verb, Verb::Release { .. }));
+}
+
+#[test]
+fn running_holder_neither_waits_nor_reserves_tokens() {
+    let mut sim = TimedHolder::holding(confirming_only_grants(TTL));
+
+    sim.handle(Input::Refresh);
+    let renewal = sim.request();
+
+    assert_eq!(renewal.durability, Durability::Server);
+    assert!(matches!(renewal.verb, Verb::Renew { tokens: 0, .. }));
+}
+
+#[test]
+fn hand_off_of_confirmed_lease_is_immediate() {
+    let mut sim = with_spare_tokens();
+
+    sim.handle(Input::HandOn);
+
+    assert_eq!(sim.events(), [Event::Granted(token(8))]);
+}
+
+#[test]
+fn hand_off_of_unconfirmed_lease_needs_confirmed_renewal() {
+    let mut sim = with_spare_tokens();
+    sim.advance_to_wake();
+    let unconfirmed = sim.request();
+    sim.reply_renewed(unconfirmed.no, None, false);
+    sim.advance_to_wake();
+    let in_flight = sim.request();
+    sim.events();
+
+    sim.handle(Input::HandOn);
+    sim.reply_renewed(in_flight.no, None, false);
+    assert_eq!(sim.events(), []);
+
+    let renewal = sim.request();
+    sim.reply_renewed(renewal.no, None, false);
+
+    assert_eq!(renewal.durability, CONFIRMED);
+    assert_eq!(sim.events(), [Event::Granted(token(8))]);
+}
+
+#[test]
+fn detach_is_confirmed() {
+    let mut sim = TimedHolder::holding(confirming_only_grants(TTL));
+
+    sim.handle(Input::Detach);
+
+    assert_eq!(sim.request().durability, CONFIRMED);
+}
