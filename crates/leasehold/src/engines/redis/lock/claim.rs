@@ -8,6 +8,7 @@
 //! are reserved after a grant's own, for hand-offs between the tasks of this client. The *registry*
 //! is the hash in Redis that shows this client's claims to `list`.
 
+use super::early_confirmation::EarlyConfirmation;
 use super::locks::{Locks, Script, SendKind, to_blocker};
 use super::registry;
 use crate::engine::{Operation, Reply, Request};
@@ -69,7 +70,9 @@ impl Locks {
         // contended lock it would probably fail, and cost an extra round trip. And a server that
         // reorders a pipeline could draw the token before the `SET`.
         if options.first && !contended && conn.features().keeps_order {
-            self.claim_natively(request, conn);
+            self.with_early_confirmation(request, |request, early| {
+                self.claim_natively(request, conn, early)
+            });
         } else {
             self.claim_by_script(request, options, conn, SendKind::First);
         }
@@ -104,7 +107,12 @@ impl Locks {
         });
     }
 
-    fn claim_natively(self: &Arc<Locks>, request: Request, conn: Arc<Connection>) {
+    fn claim_natively(
+        self: &Arc<Locks>,
+        request: Request,
+        conn: Arc<Connection>,
+        early: Option<EarlyConfirmation>,
+    ) {
         // On a Cluster, this raises the slot's counter before the connection first uses it.
         self.init_slot(&conn, &request.resource);
 
@@ -117,7 +125,7 @@ impl Locks {
             claim: request.claim,
             terms: request.terms,
             on_reply: Box::new(move |values, token_offset| {
-                locks.on_native_reply(request, sent_on, values, token_offset, seen)
+                locks.on_native_reply(request, sent_on, values, token_offset, seen, early)
             }),
         };
 
@@ -134,6 +142,7 @@ impl Locks {
         values: Values,
         token_offset: u32,
         seen: u64,
+        early: Option<EarlyConfirmation>,
     ) {
         let value = lock_value(request.claim, request.terms.lock_delay);
         let outcome =
@@ -159,7 +168,7 @@ impl Locks {
                 // low, no token of the batch can be trusted.
                 let range = self.accept_tokens(&request.resource, lowest, token_offset + 1, seen);
                 let token = range.and_then(|lowest| lowest.after(token_offset));
-                self.on_granted(request, conn, token, 0)
+                self.on_granted(request, conn, token, 0, early)
             }
             Ok(NativeOutcome::Set(Err(rejection))) => self.recover_token(
                 request,
@@ -227,6 +236,7 @@ impl Locks {
         conn: Arc<Connection>,
         token: Option<Token>,
         spare: u32,
+        early: Option<EarlyConfirmation>,
     ) {
         let Some(token) = token else {
             return self.recover_token(request, conn, None);
@@ -255,7 +265,7 @@ impl Locks {
         }
 
         let locks = Arc::clone(self);
-        self.when_durable(request.clone(), move |confirmed| {
+        self.when_grant_is_durable(request.clone(), token, early, move |confirmed| {
             let waits = matches!(request.operation, Operation::Claim(options) if options.wait);
             let bound = match confirmed {
                 Ok(()) => bound,
@@ -394,7 +404,7 @@ fn on_claim_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
         Ok(ClaimOutcome::Granted { counter, spare }) => {
             let resource = &script.request.resource;
             let token = locks.accept_tokens(resource, counter, 1 + spare, script.seen_token);
-            return locks.on_granted(script.request, script.conn, token, spare);
+            return locks.on_granted(script.request, script.conn, token, spare, None);
         }
 
         // A semaphore or a read-write lock is using this name.

@@ -69,7 +69,15 @@ impl Locks {
 
     fn confirm(&self, request: Request, calls: Vec<Call>, on_done: OnConfirmed) {
         self.events.park(request.claim, Parked::UntilDurable);
+        self.send_confirmation(request, calls, on_done);
+    }
 
+    pub(super) fn send_confirmation(
+        &self,
+        request: Request,
+        calls: Vec<Call>,
+        on_done: OnConfirmed,
+    ) {
         match self.servers.node_for(self.slot(&request.resource)) {
             Ok(node) => {
                 let calls = calls

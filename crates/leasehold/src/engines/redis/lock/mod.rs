@@ -3,6 +3,7 @@
 pub(super) mod claim;
 pub(super) mod claim_table;
 pub(super) mod durable;
+mod early_confirmation;
 pub(super) mod events;
 pub(super) mod expiries;
 pub(super) mod generation;
