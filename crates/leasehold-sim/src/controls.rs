@@ -60,7 +60,7 @@ pub enum Control {
     IgnoredRevocation,
     /// A resize is reported as done without asking the store.
     IgnoredResize,
-    /// A durable lock is not confirmed by a replica.
+    /// A durable lock is not confirmed by a replica, and the URL lacks `replicas=auto`.
     IgnoredDurability,
     /// A renewal that the store rejects is reported as done.
     RevivedLease,

@@ -198,7 +198,12 @@ async fn send_intervention(client: &Client, intervention: Intervention) {
 }
 
 async fn connect(scenario: &Scenario, host: usize) -> Client {
-    let url = stores::url(scenario.store);
+    let mut url = stores::url(scenario.store).to_owned();
+    if scenario.confirms_grants() && scenario.control != Some(Control::IgnoredDurability) {
+        url += "?replicas=auto";
+    }
+
+    let url = &url;
     let mut backoff = Duration::from_secs(2);
     loop {
         let builder = Client::builder().program("job".to_owned()).pid(host as u32);

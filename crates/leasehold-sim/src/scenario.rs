@@ -40,6 +40,8 @@ pub struct Scenario {
     pub run_id_suffix: String,
     /// True if long-lived clients never drop the handle of a lock.
     pub keeps_handles: bool,
+    /// True if the URL of a store with replicas has `replicas=auto`.
+    pub has_auto_replicas: bool,
     /// The clients' hosts.
     pub hosts: Vec<Host>,
     /// The jobs, each of which runs in its own task.
@@ -268,11 +270,17 @@ impl Scenario {
             faults,
             run_id_suffix: String::new(),
             keeps_handles: false,
+            has_auto_replicas: false,
             aimed_faults: Vec::new(),
             batch_interruption: None,
             interventions,
             control,
         }
+    }
+
+    /// True if the grants of all jobs wait for a replica, but their renewals need not.
+    pub(crate) fn confirms_grants(&self) -> bool {
+        self.has_auto_replicas && self.store.has_replicas()
     }
 
     /// Adds an operator, who acts on the first lock.

@@ -10,12 +10,12 @@
 //! A *job* is one acquire. A hold is *erased* if a fault,
 //! such as a flush or a failover, has removed it from the store. That excuses a missing lease.
 
-use super::data_loss::is_excused;
+use super::data_loss::{is_excused, protects_grants};
 use super::{Checker, Guarantee, has_time_for_conflicts};
 use crate::executor::{START_TIME, now};
 use crate::fault::{Fault, FaultKind};
 use crate::history::{self, History, HoldRecord, report};
-use crate::scenario::{Phase, Scenario, StoreKind, lock_name};
+use crate::scenario::{LockKind, Phase, Scenario, StoreKind, lock_name};
 use crate::{network, redis};
 use leasehold::LossReason;
 use leasehold_core::access::{AccessOperation, AccessRequest, WhichStore};
@@ -88,6 +88,31 @@ pub(super) fn check_lease(scenario: &Scenario, hold: &HoldRecord) {
     }
 }
 
+/// Checks that the replicas have the lease of a new hold, as `replicas=auto` promises.
+pub(super) fn check_grant_is_replicated(scenario: &Scenario, hold: &HoldRecord) {
+    // A job sees the grant late if it waits for the rest of a set, or if its process is paused.
+    // The lease may have been renewed by then, without a confirmation.
+    let is_prompt = scenario.jobs[hold.job].kind != LockKind::Set
+        && history::with(|history| {
+            !history
+                .faults
+                .iter()
+                .any(|fault| fault.kind == FaultKind::Pause)
+        });
+    if !is_prompt || !protects_grants(scenario) {
+        return;
+    }
+
+    let HoldRecord { job, deadline, .. } = *hold;
+    let end = redis::replicated_lease_end(&lock_name(hold.lock), hold.claim);
+    if end < Some(deadline) {
+        let details = format!(
+            "#{job} starts with the deadline {deadline:.3?}, and its lease on the replicas ends at {end:.3?}"
+        );
+        report(Guarantee::Durability, details);
+    }
+}
+
 /// Checks that Redis has counted the token of a new hold. Otherwise it would issue it again.
 pub(super) fn check_token_is_counted(scenario: &Scenario, hold: &HoldRecord) {
     let required = match scenario.store {
@@ -97,10 +122,9 @@ pub(super) fn check_token_is_counted(scenario: &Scenario, hold: &HoldRecord) {
     };
 
     let servers = redis::servers_that_counted(hold.token.counter());
+    let is_erased = |checker: &Checker| checker.may_be_erased(hold, now());
     if servers < required
-        && !is_excused(scenario, hold.job, |checker| {
-            checker.may_be_erased(hold, now())
-        })
+        && (protects_grants(scenario) || !is_excused(scenario, hold.job, is_erased))
     {
         report(
             Guarantee::TokensRise,

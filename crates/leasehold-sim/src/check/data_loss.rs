@@ -26,6 +26,18 @@ pub(super) fn is_excused(
         })
 }
 
+/// True if `replicas=auto` must protect every grant so far: each was made by a primary that had its
+/// replicas, and only crashes have lost data. A crash can still lose a holder's later renewals.
+pub(super) fn protects_grants(scenario: &Scenario) -> bool {
+    let is_crash = |loss: &DataLoss| {
+        matches!(
+            loss.cause.kind,
+            FaultKind::PrimaryKilled | FaultKind::PrimaryVanishes
+        )
+    };
+    scenario.confirms_grants() && history::with(|history| history.data_losses.iter().all(is_crash))
+}
+
 impl Checker<'_> {
     /// True if the store may have lost a hold, or its cooldown, by `at`.
     pub(super) fn may_be_erased(&self, hold: &HoldRecord, at: Duration) -> bool {

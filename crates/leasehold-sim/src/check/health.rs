@@ -70,7 +70,8 @@ pub(super) fn is_too_slow_for(scenario: &Scenario, job: &Job) -> bool {
     let timeout = scenario.store.heartbeat(job.options.ttl).min(probe_timeout);
 
     // A claim may also have to connect and read the store's clock, or wait for a replica.
-    let round_trips = if scenario.store.is_http() || job.options.is_durable {
+    let is_confirmed = job.options.is_durable || scenario.confirms_grants();
+    let round_trips = if scenario.store.is_http() || is_confirmed {
         8
     } else {
         3
@@ -294,7 +295,7 @@ impl Checker<'_> {
             (_, StoreKind::Redlock) if hits_server(fault) && hits_only_one => Impact::MinorityDown,
             (Flush | Restart | RestartEmpty, StoreKind::Redlock) => Impact::Quarantine,
             // Only durable locks wait for the replicas, and no simulated failover loses one.
-            (ReplicationLag, _) if !is_durable => Impact::None,
+            (ReplicationLag, _) if !is_durable && !self.scenario.confirms_grants() => Impact::None,
             (PrimaryKilled | PrimaryVanishes | SplitBrain, _) if is_durable => Impact::Outage,
             (PrimaryKilled | PrimaryVanishes, _) if !self.loses_data(fault) => Impact::Outage,
             (Partition | Unreachable | Restart | ReplicationLag | MigrateSlot, _) => Impact::Outage,

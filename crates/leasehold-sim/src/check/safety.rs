@@ -7,7 +7,7 @@
 //! the whole run. `now()` is the simulation's *true* time, from which the clock of a host may
 //! drift.
 
-use super::data_loss::is_excused;
+use super::data_loss::{is_excused, protects_grants};
 use super::{Guarantee, audit};
 use crate::executor::{self, now};
 use crate::history::{self, HoldRecord, report};
@@ -72,6 +72,7 @@ pub(crate) fn on_grant(job: usize, scenario: &Scenario, guard: &Guard) {
     };
     history::with(|history| history.holds.push(record));
     audit::check_lease(scenario, &record);
+    audit::check_grant_is_replicated(scenario, &record);
     audit::check_token_is_counted(scenario, &record);
     check_token(
         scenario,
@@ -93,10 +94,13 @@ pub(crate) fn on_grant(job: usize, scenario: &Scenario, guard: &Guard) {
         let same_lock = holds.iter_mut().filter(|hold| hold.record.lock == lock);
         let (mut held, expired): (Vec<_>, Vec<_>) = same_lock.partition(|hold| hold.is_held());
         // A holder whose lock the store has lost may overlap with others until it can notice that.
+        // With `replicas=auto`, the replicas have at least the lease with which it started.
         held.retain(|OpenHold { record, .. }| {
-            !is_excused(scenario, record.job, |checker| {
-                checker.may_be_stale(record, now())
-            })
+            let is_protected = now() < record.deadline && protects_grants(scenario);
+            is_protected
+                || !is_excused(scenario, record.job, |checker| {
+                    checker.may_be_stale(record, now())
+                })
         });
         if !LockKind::can_coexist(held.iter().map(|hold| hold.kind), capacity) {
             let jobs: Vec<_> = held
@@ -265,7 +269,9 @@ fn check_token(scenario: &Scenario, grant: PastGrant) {
         } else {
             has_global_order && old.granted < new.requested && old.token >= new.token
         };
-        is_out_of_order && !is_excused(scenario, new.job, |checker| checker.excuses_token(old, new))
+        let is_explained =
+            || is_excused(scenario, new.job, |checker| checker.excuses_token(old, new));
+        is_out_of_order && (protects_grants(scenario) || !is_explained())
     };
     GRANTS.with_borrow_mut(|grants| {
         if let Some(PastGrant { record: old, .. }) = grants.iter().find(is_violation) {

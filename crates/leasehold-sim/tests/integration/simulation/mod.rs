@@ -1,6 +1,7 @@
 //! Small scenarios: random ones, and regression tests.
 
 mod aimed;
+mod auto_replicas;
 mod bursts;
 mod busy;
 mod controls;

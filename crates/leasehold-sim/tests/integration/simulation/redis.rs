@@ -225,7 +225,7 @@ fn only_durable_lock_survives_lossy_failover() {
     }
 }
 
-fn on_every_shard(
+pub(super) fn on_every_shard(
     store: StoreKind,
     kind: FaultKind,
     from: Duration,
