@@ -48,6 +48,10 @@ impl DelayProxy {
         Ok(proxy)
     }
 
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
     /// Returns the server's `url` with the proxy's port.
     pub fn reroute(&self, url: &str) -> String {
         url.replace(

@@ -44,6 +44,7 @@ pub fn measure(comparison: &Comparison, options: &Options) -> Result<Measurement
             comparison.hold.as_micros().to_string(),
             options.workers.to_string(),
         ]);
+        command.args(&store.replica_url);
     }
     let folder = TempFolder::new();
     let socket = folder.join("agent.sock");

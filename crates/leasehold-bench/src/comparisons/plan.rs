@@ -121,7 +121,27 @@ pub fn on_page() -> Vec<Comparison> {
         durable(Store::Etcd, LockService, None),
     ];
     all.extend(shared_locks());
+    all.extend([
+        replicated("hot-lock", 8, SALE_HOLD, Some(0.9)),
+        replicated("one-caller", 1, Duration::ZERO, None),
+    ]);
     all
+}
+
+/// `replicas=auto` against Redisson, which waits for a replica by default.
+fn replicated(name: &str, processes: usize, hold: Duration, min_ratio: Option<f64>) -> Comparison {
+    let case = Case {
+        delay: Some(SALE_DELAY),
+        duration: SALE_DURATION,
+        ..Case::one_lock(processes, 1).min_ratio(min_ratio)
+    };
+    let name = format!("replicated/{name}");
+    Comparison {
+        commits: Commits::Replicated,
+        language: Language::Java,
+        hold,
+        ..Comparison::new(&name, Store::Redis, &[Contender::Library], &[case])
+    }
 }
 
 fn shared_locks() -> [Comparison; 7] {

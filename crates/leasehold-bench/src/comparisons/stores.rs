@@ -1,13 +1,20 @@
 //! Starts the private server of a comparison.
 
 use crate::Error;
+use crate::delay::DelayProxy;
 use crate::server::Server;
 use crate::system::stdout_of;
 use leasehold_testkit::etcd::EtcdServer;
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;
+use leasehold_testkit::redis::RedisServer;
+use leasehold_testkit::sentinel::wait_until_linked;
 use serde::{Deserialize, Serialize};
 use std::any::Any;
+use std::time::Duration;
+
+/// The round trip from a Redis primary to its replica.
+const REPLICA_DELAY: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Store {
@@ -24,12 +31,15 @@ pub enum Commits {
     Flushed,
     /// Flushed after another 2 ms, as with a network disk. Only on PostgreSQL.
     Slow,
+    /// Acknowledged by one replica. Only on Redis.
+    Replicated,
 }
 
 /// A server, which is killed on drop.
 pub struct RunningStore {
     pub url: String,
     pub port: u16,
+    pub replica_url: Option<String>,
     pub version: String,
     _server: Box<dyn Any>,
 }
@@ -52,6 +62,7 @@ impl Store {
             names.join("'), ('")
         );
         match self {
+            Store::Redis if commits == Commits::Replicated => start_redis_with_replica(),
             Store::Redis => start_redis(),
             Store::Postgres => Ok(start_postgres(commits, &lock_table)),
             Store::Mariadb => Ok(start_mariadb(commits, &lock_table)),
@@ -65,8 +76,25 @@ fn start_redis() -> Result<RunningStore, Error> {
     Ok(RunningStore {
         url: server.url(),
         port: server.port(),
+        replica_url: None,
         version: server.info("server", "redis_version")?,
         _server: Box::new(server),
+    })
+}
+
+fn start_redis_with_replica() -> Result<RunningStore, Error> {
+    let primary = start_redis()?;
+    let link = DelayProxy::start(primary.port, REPLICA_DELAY)?;
+    let link_port = link.port().to_string();
+    let replica = RedisServer::start_with(&["--replicaof", "127.0.0.1", &link_port]);
+    wait_until_linked(&replica);
+
+    Ok(RunningStore {
+        url: format!("{}?replicas=auto", primary.url),
+        port: primary.port,
+        replica_url: Some(replica.url()),
+        version: primary.version.clone(),
+        _server: Box::new((replica, link, primary)),
     })
 }
 
@@ -84,6 +112,7 @@ fn start_postgres(commits: Commits, setup: &str) -> RunningStore {
     RunningStore {
         url: server.url(),
         port: server.port(),
+        replica_url: None,
         version: version_in(&server.query("SHOW server_version").concat()),
         _server: Box::new(server),
     }
@@ -100,6 +129,7 @@ fn start_mariadb(commits: Commits, setup: &str) -> RunningStore {
     RunningStore {
         url: server.url("app"),
         port: server.port(),
+        replica_url: None,
         version: version_in(&server.query("SELECT VERSION()").concat()),
         _server: Box::new(server),
     }
@@ -111,6 +141,7 @@ fn start_etcd(commits: Commits) -> RunningStore {
     RunningStore {
         url: server.url(),
         port: server.port(),
+        replica_url: None,
         version: version_in(&stdout_of("etcd", &["--version"])),
         _server: Box::new(server),
     }

@@ -67,6 +67,7 @@ fn render(template: &str, all: &[Measurement]) -> String {
         ("{many_process_ratios}", ratios_to_polled(&sales, 2)),
         ("{timeouts}", timeout_table(&named(all, "timeouts/"))),
         ("{shared}", shared_table(&named(all, "shared/"))),
+        ("{replicated}", shared_table(&named(all, "replicated/"))),
         ("{clients}", client_table(&named(all, "clients/"))),
         ("{drop_in}", client_table(&named(all, "drop-in/"))),
         ("{durable}", durable_table(&named(all, "durable/"))),
@@ -417,7 +418,7 @@ mod tests {
         let page = render(&render_traffic(TEMPLATE, &[]), &all);
 
         assert!(page.contains("which is 2.0 (0.50–3.0) times"), "{page}");
-        assert_eq!(page.matches("2.0 (0.50–3.0)").count(), 55);
+        assert_eq!(page.matches("2.0 (0.50–3.0)").count(), 57);
         assert!(!page.contains('{'), "{page}");
     }
 

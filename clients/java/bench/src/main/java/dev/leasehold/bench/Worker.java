@@ -10,6 +10,7 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
@@ -33,20 +34,23 @@ final class Worker {
   private final ExecutorService pool = Executors.newCachedThreadPool();
   private final Map<String, Function<String, Locker>> clients = new HashMap<>();
   private final long holdMicros;
+  private final Optional<String> replicaUrl;
 
   /** Any kind of lock. Closing the result releases it. */
   private interface Locker {
     AutoCloseable acquire() throws InterruptedException;
   }
 
-  private Worker(long holdMicros) {
+  private Worker(long holdMicros, Optional<String> replicaUrl) {
     this.holdMicros = holdMicros;
+    this.replicaUrl = replicaUrl;
   }
 
   public static void main(String[] args) throws Exception {
     System.out.println("Redisson " + Redisson.class.getPackage().getImplementationVersion());
 
-    Worker worker = new Worker(Long.parseLong(args[0]));
+    Optional<String> replicaUrl = args.length > 2 ? Optional.of(args[2]) : Optional.empty();
+    Worker worker = new Worker(Long.parseLong(args[0]), replicaUrl);
     BufferedReader commands = new BufferedReader(new InputStreamReader(System.in, UTF_8));
     try {
       for (String line; (line = commands.readLine()) != null; ) {
@@ -94,13 +98,19 @@ final class Worker {
     return holds;
   }
 
-  private static Function<String, Locker> connect(String contender, String url) {
+  private Function<String, Locker> connect(String contender, String url) {
     if (contender.equals("leasehold")) {
       Leasehold client = Leasehold.connect(url);
       return name -> leaseholdLock(client, name);
     }
     Config config = new Config();
-    config.useSingleServer().setAddress(url);
+    if (replicaUrl.isPresent()) {
+      // The URL's options are Leasehold's.
+      String primaryUrl = url.substring(0, url.indexOf('?'));
+      config.useMasterSlaveServers().setMasterAddress(primaryUrl).addSlaveAddress(replicaUrl.get());
+    } else {
+      config.useSingleServer().setAddress(url);
+    }
     RedissonClient client = Redisson.create(config);
     return name -> redissonLock(client, name);
   }
