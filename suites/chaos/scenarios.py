@@ -55,10 +55,10 @@ class Stage:
         self._labels = itertools.count()
         self.store.deploy()
 
-    def client(self) -> Locks:
+    def client(self, query: str = "") -> Locks:
         """Return a new client. Without a label of its own, it would share a connection."""
         fallback, label = self.store.fallback_url(), str(next(self._labels))
-        return leasehold_lock.connect(self.store.url(), fallback=fallback, label=label)
+        return leasehold_lock.connect(self.store.url() + query, fallback=fallback, label=label)
 
     def cut_off(self, host: str = OBSERVER) -> None:
         """Drop all packets between a host and the servers."""
@@ -151,6 +151,50 @@ def durable_failover(stage: Stage, mode: str) -> None:
 
     granted = sum(attempt.result() for attempt in attempts)
     assert not granted, f"{granted} locks had two holders"
+
+
+def crash_with_lag(stage: Stage, setting: str) -> None:
+    """Check that with `replicas=auto`, a crash of the primary gives no lock a second holder.
+
+    The replicas miss the primary's last writes. The setting `default` is the control: it must
+    lose the locks that were granted meanwhile.
+    """
+    store, network = stage.store, stage.network
+    assert isinstance(store, Redis)
+    query = "?replicas=auto" if setting == "auto" else ""
+    locks = stage.client(query)
+    # The hash tag of these names keeps them on the first shard of a Cluster.
+    modes = ["mutex", "permit", "read", "write"]
+    terms = Terms(ttl=60, on_lost=lambda: None)
+
+    def try_acquire(lock: Lock) -> Held | None:
+        with suppress(LockError):
+            if lock.acquire(blocking=False):
+                return lock.held
+        return None
+
+    early = [acquire(make_lock(locks, f"{{b}}early-{mode}", mode, terms)) for mode in modes]
+    assert store.query("s1", "KEYS *early-mutex"), "the locks are not on s1"
+    network.drop(between(["s1"], store.peers("s1")))
+    with ThreadPoolExecutor(len(modes)) as pool:
+        attempts = [make_lock(locks, f"{{b}}late-{mode}", mode, terms) for mode in modes]
+        late = [held for held in pool.map(try_acquire, attempts) if held]
+    network.kill("s1")
+    store.fail_over("s1", durable=False)
+
+    rival = stage.client(query)
+    new = acquire(rival.lock("{b}new"))
+    overlaps = [
+        held.name for held in early + late if held.left and try_acquire(rival.lock(held.name))
+    ]
+    if setting == "default":
+        assert overlaps, "the control found no second holder"
+        return
+
+    assert not overlaps, f"two holders: {overlaps}"
+    assert all(held.token < new.token for held in early + late), "a token did not increase"
+    for held in early:
+        held.check()
 
 
 def planned_failover(stage: Stage, mode: str) -> None:
@@ -294,6 +338,7 @@ SCENARIOS: dict[str, Callable[..., None]] = {
     for scenario in (
         outage_after_wait,
         durable_failover,
+        crash_with_lag,
         planned_failover,
         abandoned_sessions,
         late_acquire,

@@ -22,6 +22,11 @@ SEPARATE_PROTOCOLS = ["redis", "sentinel", "cluster", "redlock", "etcd", "zookee
 CASES = [
     *(f"abandoned_sessions {store}" for store in ("postgres", "pgbouncer", "mariadb", "redis")),
     *(f"durable_failover sentinel-durable {mode}" for mode in ("mutex", "permit", "read", "write")),
+    *(
+        f"crash_with_lag {store} {setting}"
+        for store in ("sentinel", "cluster")
+        for setting in ("auto", "default")
+    ),
     *(f"planned_failover sentinel {mode}" for mode in ("mutex", "write")),
     *(f"cluster_failover cluster {failure}" for failure in ("killed", "unreachable")),
     *(f"outage_after_wait {store}" for store in STORES),
