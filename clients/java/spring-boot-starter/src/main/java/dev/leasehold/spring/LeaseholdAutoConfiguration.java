@@ -59,11 +59,12 @@ public final class LeaseholdAutoConfiguration {
       Environment environment,
       ConfigurableListableBeanFactory beans) {
     Leasehold.Builder builder = Leasehold.builder();
-    if (!StringUtils.hasText(properties.url()) && !StringUtils.hasText(properties.agent())) {
-      builder.url(SpringRedis.url(environment, beans));
+    String url = properties.url();
+    if (!StringUtils.hasText(url) && !StringUtils.hasText(properties.agent())) {
+      url = SpringRedis.url(environment, beans);
     }
 
-    ifSet(properties.url(), builder::url);
+    ifSet(ReplicasProperty.addTo(url, environment), builder::url);
     ifSet(properties.fallback(), builder::fallback);
     ifSet(properties.agent(), path -> builder.agent(Path.of(path)));
     ifSet(properties.program(), path -> builder.program(Path.of(path)));

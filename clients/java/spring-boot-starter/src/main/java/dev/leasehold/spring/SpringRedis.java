@@ -222,6 +222,9 @@ final class SpringRedis {
       if (name.equals("prefix") && !value.equals(DEFAULT_KEY_PREFIX)) {
         warnOfIgnored(setting, "have the prefix \"" + DEFAULT_KEY_PREFIX + "\"");
       }
+      if (name.equals("replicas") && text("leasehold.replicas").isEmpty()) {
+        warnings.add(setting + " is ignored, so no lock waits: set leasehold.replicas instead");
+      }
       if ((name.equals("db") || name.equals("database")) && isOtherDatabase(value, database)) {
         warnOfIgnored(setting, inDatabase);
       }

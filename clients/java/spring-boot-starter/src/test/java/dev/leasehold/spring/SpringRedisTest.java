@@ -64,6 +64,7 @@ class SpringRedisTest {
           url=redis://h?db=3 | h:6379/0 | option db in
           url=redis://h/1?password=secret&Database=10 | h:6379/1 | option database in
           url=redis://h?prefix=shop: | h:6379/0 | option prefix in
+          url=redis://h?replicas=auto | h:6379/0 | set leasehold.replicas
           url=redis://h?prefix= | h:6379/0 | option prefix in
           url=redis://h?prefix=shop: cluster.nodes=a:1 | a:1 | option prefix in
           sentinel.master=${UNDEFINED} sentinel.nodes=a:1 | a:1/%24%7BUNDEFINED%7D/0 | unexpanded
