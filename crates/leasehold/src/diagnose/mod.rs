@@ -141,6 +141,8 @@ async fn check_stores(
     let first = check_store(url, runtime, read_only).await;
     let mut findings =
         first.unwrap_or_else(|error| vec![fallback::first_store_unreachable(&error)]);
+    // A client with a fallback cannot wait for replicas.
+    findings.retain(|finding| finding.id != "redis.replicas.wait");
     findings.extend(second);
 
     if !read_only && !findings.iter().any(forbids_locks) {

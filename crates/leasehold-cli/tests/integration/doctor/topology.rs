@@ -81,6 +81,22 @@ fn replica_and_failover_risks_are_reported() {
     env.server.query("CONFIG SET min-replicas-to-write 1");
     assert_eq!(env.report().problems(), [""; 0]);
 
+    for (query, severity, remedy) in [
+        ("", "note", "replicas=auto"),
+        ("?replicas=1", "note", "or add a replica"),
+        ("?replicas=auto", "ok", ""),
+    ] {
+        let url = env.server.url() + query;
+        let report = Report::parse(&doctor_at(&replica_dir, &url, &["--json"]));
+
+        let id = "redis.replicas.wait";
+        assert_eq!((report.code, report.severity(id)), (0, severity), "{url}");
+        assert!(
+            remedy.is_empty() || report.remedy(id).contains(remedy),
+            "{url}"
+        );
+    }
+
     replica.freeze();
     env.server.query("CONFIG SET min-replicas-max-lag 1");
     wait_for("the replica warning", || {

@@ -1,6 +1,7 @@
 //! Checks the server's version, role, cluster mode and replicas, and which settings are readable.
 
 use super::server::{Denial, Server};
+use crate::engine::UrlReplicas;
 use crate::engines::redis::transport::handshake::check_version;
 use crate::engines::redis::transport::online_replicas::replica_field;
 use crate::finding::Finding;
@@ -16,6 +17,7 @@ pub(super) fn run_checks(server: &Server) -> Vec<Finding> {
         check_role(server),
         check_cluster(server),
         check_replicas(server),
+        check_replica_wait(server),
         check_min_replicas(server),
     ];
 
@@ -172,10 +174,46 @@ fn check_replicas(server: &Server) -> Option<Finding> {
         );
     }
 
+    // `check_replica_wait` says what remains of the risk.
+    if server.target.replicas.is_some() {
+        return Some(Finding::ok(id, "the replicas are in sync", detail));
+    }
+
     Some(Finding::note(id, "a failover can lose a grant", detail).means(
         "replication is asynchronous. If a replica that lacks a grant takes over, two may hold the lock until the old holder's next renewal, and \
         tokens may fall if its clock is behind; a resource that compares claim ids too stays safe. Without a failover nothing is lost",
     ))
+}
+
+/// These are only notes, since a warning would change the exit code for a setup that works.
+fn check_replica_wait(server: &Server) -> Option<Finding> {
+    let id = "redis.replicas.wait";
+    let count = server.info_number("connected_slaves")?;
+    let use_auto = "# write replicas=auto in the URL of every client";
+
+    match server.target.replicas {
+        None if count == 0 => None,
+        None => Some(
+            Finding::note(id, "grants do not wait for a replica", format!("{count} connected"))
+                .means("a crash of the primary loses the latest locks. With the option, a lock is granted only once a replica has it")
+                .costs("each grant takes longer, and none is made while every replica hangs")
+                .remedy(use_auto),
+        ),
+        Some(UrlReplicas::Count(required)) if count <= required.into() => Some(
+            Finding::note(id, "a failover stops all locks", format!("replicas={required}, {count} connected"))
+                .means("the promoted server has too few replicas, so no lock is granted or renewed until another one is in sync")
+                .remedy(format!("{use_auto}, or add a replica")),
+        ),
+        Some(UrlReplicas::Auto) if count == 0 => Some(
+            Finding::note(id, "there is no replica to wait for", "replicas=auto, 0 connected")
+                .means("grants count at once until a replica is online"),
+        ),
+        Some(UrlReplicas::Auto) if count > 1 => Some(
+            Finding::note(id, "grants wait for one of several replicas", format!("replicas=auto, {count} connected"))
+                .means("a failover can still promote another one, which lacks the latest locks"),
+        ),
+        Some(_) => Some(Finding::ok(id, "grants wait for replicas", format!("{count} connected"))),
+    }
 }
 
 /// Host and port of each connected replica, as the primary names them.

@@ -41,7 +41,7 @@ const SETTINGS: [&str; 13] = [
 pub(super) struct Server {
     /// The URL from the user; it may hold a password.
     pub(super) url: String,
-    target: Target,
+    pub(super) target: Target,
     pub(super) runtime: Runtime,
     connection: Arc<Connection>,
     /// The reply to `INFO`; empty if the server rejects it.
