@@ -68,7 +68,7 @@ pub(super) fn reject_hidden_options(text: &str) -> Result<(), Error> {
         let (name, value) = option.split_once('=').unwrap_or_default();
         let is_ignored = is_foreign(name) || harmless_name(option, scheme).is_some();
 
-        if is_ignored && hides_important_option(value, scheme) {
+        if is_ignored && hides_important_option(name, value, scheme) {
             return Err(Error::config(format!(
                 "the option {name:?} of the URL is ignored, but its value contains another option that may select the locks, TLS or a login: separate options with a plain &"
             )));
@@ -130,12 +130,16 @@ fn may_matter(name: &str, value: &str) -> bool {
     SECURITY.matches(name) || suggests_location(name) || is_demand(name, value)
 }
 
-/// True for the options that matter only with some values: those that ask for TLS, for durable
-/// writes or for Azure's emulator.
+/// True for the options that matter only with some values: those that ask for TLS, for another
+/// database, for durable writes or for Azure's emulator.
 fn is_demand(name: &str, value: &str) -> bool {
     let name = letters(name);
     if name == "transport" {
         return SECURITY.matches(value) && !value.eq_ignore_ascii_case("http");
+    }
+
+    if name == "dbid" {
+        return value != "0";
     }
 
     let is_switch = name == "rediss" || name == "fsync" || name.ends_with("emulator");
@@ -143,8 +147,12 @@ fn is_demand(name: &str, value: &str) -> bool {
 }
 
 /// True if a separator in `value` is followed by an option that must not be ignored.
-fn hides_important_option(value: &str, scheme: Scheme) -> bool {
+fn hides_important_option(option_name: &str, value: &str, scheme: Scheme) -> bool {
     let value = unescape(value);
+
+    // These are the application's own text, whose commas and semicolons separate no options.
+    let is_sql = letters(value.split([' ', '+']).next().unwrap_or_default()) == "set";
+    let is_free_text = is_sql || letters(option_name).ends_with("attributes");
 
     // The items of a list such as `sessionVariables=a=1,foreign_key_checks=0` are no options, and
     // many have names that would suggest one. So only our own names count after its commas.
@@ -152,10 +160,12 @@ fn hides_important_option(value: &str, scheme: Scheme) -> bool {
     let is_list = first_item.contains('=');
 
     value.match_indices(SEPARATORS).any(|(at, separator)| {
-        let item = value[at + 1..].split(SEPARATORS).next();
-        let (name, given) = item.unwrap_or_default().split_once('=').unwrap_or_default();
+        let item = value[at + 1..].split(SEPARATORS).next().unwrap_or_default();
+        let (name, given) = item.split_once('=').unwrap_or_default();
+        let name = name.trim_matches([' ', '+']);
 
-        if !is_name(name) || is_foreign(name) || is_tuning_option(name) {
+        let is_text = is_free_text && separator != "&";
+        if is_text || !is_name(name) || changes_nothing(name, given.trim()) {
             return false;
         }
 
@@ -165,8 +175,20 @@ fn hides_important_option(value: &str, scheme: Scheme) -> bool {
     })
 }
 
+/// True for a hidden option whose absence selects the same locks, and weakens nothing.
+fn changes_nothing(name: &str, value: &str) -> bool {
+    let is_default = match letters(name).as_str() {
+        "ssl" | "tls" | "usessl" => parse_bool(value) == Some(false),
+        "defaultdatabase" => value == "0",
+        // Where commas separate the options, as in StackExchange.Redis, this labels the client.
+        "name" => true,
+        _ => false,
+    };
+    is_default || is_foreign(name) || is_tuning_option(name)
+}
+
 /// What people and other formats write between two options.
-const SEPARATORS: [char; 5] = ['&', ',', ';', '?', ' '];
+const SEPARATORS: [char; 4] = ['&', ',', ';', '?'];
 
 /// Undoes percent-encoding, also a second one, and the escapes that JSON and JavaScript have for `&`
 /// and `=`.
@@ -212,7 +234,7 @@ const LOCATION: Terms = Terms {
         "region", "replica", "schema", "sentinel", "server", "service", "shard", "sock", "tenant",
     ],
     words: &[
-        "branch", "db", "dbid", "dir", "directory", "dsn", "file", "filename", "index", "ip",
+        "branch", "db", "dir", "directory", "dsn", "file", "filename", "index", "ip",
         "node", "nodes", "ns", "pipe", "port", "ports", "root", "scheme", "select", "store",
         "table", "uri", "url", "urls", "vfs",
     ],
@@ -411,6 +433,9 @@ mod tests {
             "timeout=5;prefix=a",
             "timeout=5?prefix=a",
             "timeout=5, ssl=true",
+            "timeout=5,%20ssl%20=%20true",
+            "abortConnect=false,ssl=false,prefix=a",
+            "init_command=SET%20a=1%26prefix=a",
             r"sessionVariables=a=1\u0026keyPrefix=a",
         ] {
             let text = format!("redis://h?{query}");
@@ -430,6 +455,13 @@ mod tests {
             "charset=utf8mb4,utf8",
             "search_path=app,user",
             "abortConnect=false,connectTimeout=500,syncTimeout=500",
+            "abortConnect=false,ssl=false,name=web,defaultDatabase=0",
+            "init_command=SET%20foreign_key_checks=0",
+            "init_command=SET%20innodb_strict_mode=1,sql_require_primary_key=0",
+            "initSql=SET+NAMES+utf8mb4,collation_server=utf8mb4_bin",
+            "sessionVariables=sql_mode%20=%20ANSI,foreign_key_checks=0",
+            "connectionAttributes=app=shop,host=web1",
+            "dbid=0",
             "lazy=1,b=2",
             "lazy=1,serverTimezone=UTC",
             "lazy=1,transport=tcp",
