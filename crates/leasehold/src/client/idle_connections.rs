@@ -49,6 +49,19 @@ mod tests {
             let guard = client.mutex("c").unwrap().try_acquire().await;
             assert!(guard.unwrap().is_some());
         };
+        let slow_without_new_login = async {
+            let (proxy, client) = idle_client(url, port, "e").await;
+            proxy.reject_connections(true);
+            proxy.black_hole(true);
+
+            let lock = client.mutex("e").unwrap();
+            let recovery = async {
+                sleep(Duration::from_millis(2300)).await;
+                proxy.black_hole(false);
+            };
+            let (guard, ()) = tokio::join!(lock.acquire_timeout(Duration::from_secs(20)), recovery);
+            assert!(guard.unwrap().is_some());
+        };
         let closed_while_asleep = async {
             let (proxy, client) = idle_client(url, port, "d").await;
             proxy.reset_connections();
@@ -62,6 +75,7 @@ mod tests {
             non_blocking,
             with_timeout,
             without_new_login,
+            slow_without_new_login,
             closed_while_asleep
         );
     }

@@ -46,8 +46,8 @@ const CHECK_DELAY: Duration = if cfg!(test) {
     Duration::from_secs(180)
 };
 
-/// How long the check may take. A call waits this long for a dead connection, but replacing a live
-/// one needs a password that may have expired.
+/// How long the check may take before a replacement is opened. A call waits this long for a dead
+/// connection.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Drives a connection's I/O. It completes when the connection ends, and closes it when dropped.
@@ -286,17 +286,20 @@ impl<O: Opener> Reconnector<O> {
         let mut delay = RETRY_DELAYS[0];
         let mut is_first = true;
         let mut sleeper = None;
+        let mut replacement = None;
 
         loop {
-            self.sleep_while_idle(&mut sleeper).await;
+            if replacement.is_none() {
+                self.sleep_while_idle(&mut sleeper).await;
+            }
             let started_at = self.runtime.now();
-            let opened =
-                dial::with_stall_timeout(&self.runtime, STEP_TIMEOUT, self.opener.open()).await;
+            let opened = match replacement.take() {
+                Some(connection) => Ok(connection),
+                None => self.open().await,
+            };
             let has_waited = self.runtime.now().since(started_at) >= STEP_TIMEOUT;
-            let timed_out =
-                || dial::no_connection(&self.opener.endpoint(), io::ErrorKind::TimedOut);
 
-            match opened.unwrap_or_else(|| Err(timed_out())) {
+            match opened {
                 Ok((session, io_task)) => {
                     let session = Arc::new(session);
                     self.set_up(&session, &mut sleeper);
@@ -310,7 +313,7 @@ impl<O: Opener> Reconnector<O> {
                     is_first = false;
 
                     let opened_at = self.runtime.now();
-                    self.serve(&session, io_task, &mut sleeper).await;
+                    replacement = self.serve(&session, io_task, &mut sleeper).await;
 
                     let uptime = self.runtime.now().since(opened_at);
                     // The end of an established connection may be an outage, after which all
@@ -341,6 +344,13 @@ impl<O: Opener> Reconnector<O> {
                 }
             }
         }
+    }
+
+    async fn open(&self) -> Result<(O::Session, IoTask), Error> {
+        let timed_out = || dial::no_connection(&self.opener.endpoint(), io::ErrorKind::TimedOut);
+        let opened =
+            dial::with_stall_timeout(&self.runtime, STEP_TIMEOUT, self.opener.open()).await;
+        opened.unwrap_or_else(|| Err(timed_out()))
     }
 
     /// Once the client has connected, its TLS settings are known to be right. A certificate error is
@@ -386,29 +396,32 @@ impl<O: Opener> Reconnector<O> {
     }
 
     /// Runs until the connection ends or fails its check, or a reconnect is requested. If it was
-    /// asleep then, `sleeper` stays set, so that calls go on to wait for its replacement.
+    /// asleep then, `sleeper` stays set, so that calls go on to wait for its replacement. Returns
+    /// that, if the check has opened it.
     async fn serve<'a>(
         &'a self,
         session: &Arc<O::Session>,
         io_task: IoTask,
         sleeper: &mut Option<Sleeper<'a>>,
-    ) {
+    ) -> Option<(O::Session, IoTask)> {
         let reconnect = pin!(self.signals.reconnect.notified());
         let ended = select(io_task, reconnect);
-        drive(self.check_after_each_sleep(session, sleeper), ended).await;
+        let checked = drive(self.check_after_each_sleep(session, sleeper), ended).await;
 
         if sleeper.is_none() {
             self.claims.activity.set_connected(false);
             self.state.send_replace(State::Opening);
         }
+        checked.flatten()
     }
 
-    /// Lets an open connection sleep while the client is idle. Returns if it fails its check.
+    /// Lets an open connection sleep while the client is idle. Returns if it fails its check, with
+    /// a replacement if it is only silent.
     async fn check_after_each_sleep<'a>(
         &'a self,
         session: &Arc<O::Session>,
         sleeper: &mut Option<Sleeper<'a>>,
-    ) {
+    ) -> Option<(O::Session, IoTask)> {
         if self.when_idle == WhenIdle::Reconnect {
             return pending().await;
         }
@@ -427,8 +440,16 @@ impl<O: Opener> Reconnector<O> {
             self.claims.activity.set_connected(false);
             asleep.sleep_while(|| self.may_sleep()).await;
 
-            if Runtime::timeout(CHECK_TIMEOUT, O::responds(session)).await != Some(true) {
-                return;
+            // A silent connection may only be slow, and a new login may fail. So it stays in use
+            // unless its replacement is up first.
+            let replacement = async {
+                self.runtime.sleep(CHECK_TIMEOUT).await;
+                self.open().await
+            };
+            match select(pin!(O::responds(session)), pin!(replacement)).await {
+                Either::Left((false, _)) => return None,
+                Either::Right((Ok(replacement), _)) => return Some(replacement),
+                Either::Left((true, _)) | Either::Right((Err(_), _)) => {}
             }
             self.set_up(session, sleeper);
         }
