@@ -21,7 +21,7 @@ const MIN_LOOKUP_TIMEOUT: Duration = Duration::from_secs(7);
 const LOOKUP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Ends an acquire at once, and as any other timeout does, so that observers learn of it.
-const EXPIRED_WAIT: WaitLimit = WaitLimit::For(Duration::from_millis(1));
+const EXPIRED_TIMEOUT: Duration = Duration::from_millis(1);
 
 enum Wakeup {
     Connected,
@@ -65,7 +65,10 @@ impl Driver {
         let min_timeout = match self.await_wakeup(attempt, timeout).await {
             Wakeup::Connected => MIN_WAIT_TIMEOUT,
             Wakeup::Failed => Duration::ZERO,
-            Wakeup::SlowLookup(_) => return EXPIRED_WAIT,
+            Wakeup::SlowLookup(_) if matches!(limit, WaitLimit::Probe(_)) => {
+                return WaitLimit::Probe(EXPIRED_TIMEOUT);
+            }
+            Wakeup::SlowLookup(_) => return WaitLimit::For(EXPIRED_TIMEOUT),
         };
         let elapsed = self.runtime.now().since(started);
 

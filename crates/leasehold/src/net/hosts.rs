@@ -3,6 +3,7 @@
 //! The lookup of a dead host's name can take 20 s. A live host that has failed, such as a standby
 //! before its promotion, must be tried again in that time, or holders would lose their locks.
 
+use crate::error::{Error, ErrorKind};
 use crate::runtime::Runtime;
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt};
@@ -48,22 +49,26 @@ impl RetryDelay {
 pub(crate) struct HostAttempts<'a, T> {
     runtime: &'a Runtime,
     hosts: Vec<Host<'a>>,
-    attempt: Box<dyn Fn(usize) -> BoxFuture<'a, T> + Send + Sync + 'a>,
+    attempt: Box<dyn Fn(usize) -> Attempt<'a, T> + Send + Sync + 'a>,
     running: FuturesUnordered<BoxFuture<'a, Outcome<T>>>,
     delay: RetryDelay,
 }
+
+type Attempt<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
 struct Host<'a> {
     name: &'a str,
     is_running: bool,
     has_outcome: bool,
+    /// Such a host is not tried again, since many failed logins may lock the account.
+    has_rejected_login: bool,
 }
 
 /// The end of one attempt.
 pub(crate) struct Outcome<T> {
     pub(crate) host_index: usize,
     pub(crate) started_at: Instant,
-    pub(crate) result: T,
+    pub(crate) result: Result<T, Error>,
 }
 
 impl<'a, T: 'a> HostAttempts<'a, T> {
@@ -72,12 +77,13 @@ impl<'a, T: 'a> HostAttempts<'a, T> {
         runtime: &'a Runtime,
         names: impl Iterator<Item = &'a str>,
         max_delay: Duration,
-        attempt: impl Fn(usize) -> BoxFuture<'a, T> + Send + Sync + 'a,
+        attempt: impl Fn(usize) -> Attempt<'a, T> + Send + Sync + 'a,
     ) -> HostAttempts<'a, T> {
         let to_host = |name| Host {
             name,
             is_running: false,
             has_outcome: false,
+            has_rejected_login: false,
         };
         let mut attempts = HostAttempts {
             runtime,
@@ -121,6 +127,8 @@ impl<'a, T: 'a> HostAttempts<'a, T> {
         let host = &mut self.hosts[outcome.host_index];
         host.is_running = false;
         host.has_outcome = true;
+        host.has_rejected_login =
+            matches!(&outcome.result, Err(error) if error.kind() == ErrorKind::Permission);
         Some(outcome)
     }
 
@@ -132,7 +140,7 @@ impl<'a, T: 'a> HostAttempts<'a, T> {
     fn start_idle_hosts(&mut self) {
         let started_at = self.runtime.now();
         for (host_index, host) in self.hosts.iter_mut().enumerate() {
-            if host.is_running {
+            if host.is_running || host.has_rejected_login {
                 continue;
             }
 

@@ -318,6 +318,10 @@ impl RecordStore for Mysql {
         self.batcher.inspect(name).await
     }
 
+    fn overlaps_requests(&self) -> bool {
+        false
+    }
+
     async fn list(&self, request: PageRequest<'_>) -> Result<Page, Error> {
         let session = MysqlOpener::session(self.batcher.polling_link()).await?;
         match page::read(&session, request).await {

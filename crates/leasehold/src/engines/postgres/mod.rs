@@ -265,6 +265,10 @@ impl RecordStore for Postgres {
         self.batcher.inspect(name).await
     }
 
+    fn overlaps_requests(&self) -> bool {
+        self.batcher.database.is_direct.load(Ordering::Acquire)
+    }
+
     async fn list(&self, request: PageRequest<'_>) -> Result<Page, Error> {
         let min_free_age = request.min_free_age_micros();
         let max_scanned = request.max_scanned as i64;
@@ -378,6 +382,18 @@ fn closed_error() -> Error {
 /// Once a writable host is found, the others get as long again as that took, but at least this.
 const MIN_HOST_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// How long after the start of an attempt a host that has failed in it can win, while others are
+/// pending. A lookup takes 5 s while the first name server is down.
+const RETURNED_HOST_DELAY: Duration = Duration::from_millis(5500);
+
+/// What a host that has accepted the connection turns out to be.
+enum Role<T> {
+    /// It accepts writes, or the client needs none.
+    Primary(T),
+    /// The error says why it accepts no writes.
+    Standby(Error),
+}
+
 /// A connection to a host that accepts writes.
 struct Candidate {
     timeline: String,
@@ -399,7 +415,10 @@ impl PgOpener {
     /// timeline wins, then the one that the URL names first.
     async fn find_primary(self: &Arc<Self>) -> Result<(Session, IoTask), Error> {
         if let [host] = &self.target.hosts[..] {
-            return self.connect(host).await;
+            return match self.connect(host).await? {
+                Role::Primary(connection) => Ok(connection),
+                Role::Standby(error) => Err(error),
+            };
         }
 
         let hosts = &self.target.hosts;
@@ -410,26 +429,42 @@ impl PgOpener {
             |index| self.connect_candidate(index).boxed(),
         );
 
+        let began_at = self.runtime.now();
+        let mut has_failed = vec![false; hosts.len()];
         let mut last_error = None;
         let (mut best, started_at) = loop {
             let Some(outcome) = attempts.next().await else {
                 return Err(last_error.expect("a URL names a host"));
             };
+
+            has_failed[outcome.host_index] |= outcome.result.is_err();
             match outcome.result {
-                Ok(candidate) => break (candidate, outcome.started_at),
+                Ok(Role::Primary(candidate)) => break (candidate, outcome.started_at),
+                Ok(Role::Standby(error)) => {
+                    has_failed[outcome.host_index] = false;
+                    last_error = Some(error);
+                }
                 Err(error) => last_error = Some(error),
             }
         };
 
-        // This may be the old primary, so the other hosts get their time.
+        // A standby that now accepts writes has just been promoted. But a host that was down may be
+        // the old primary, and must not win because the name of the new one is slow.
+        let min_deadline = if has_failed[best.host_index] {
+            began_at + RETURNED_HOST_DELAY
+        } else {
+            began_at
+        };
+
         loop {
-            let timeout = MIN_HOST_TIMEOUT.max(self.runtime.now().since(started_at));
-            let next = Runtime::timeout(timeout, attempts.next_without_retry()).await;
-            let Some(outcome) = next.flatten() else {
+            let now = self.runtime.now();
+            let deadline = min_deadline.max(now + MIN_HOST_TIMEOUT.max(now.since(started_at)));
+            let next = attempts.next_without_retry();
+            let Some(Some(outcome)) = self.runtime.timeout_at(deadline, next).await else {
                 return Ok((best.session, best.io));
             };
 
-            if let Ok(candidate) = outcome.result
+            if let Ok(Role::Primary(candidate)) = outcome.result
                 && candidate.rank() > best.rank()
             {
                 best = candidate;
@@ -438,16 +473,23 @@ impl PgOpener {
     }
 
     /// Connects to one of several hosts, and reads its timeline.
-    async fn connect_candidate(self: &Arc<Self>, host_index: usize) -> Result<Candidate, Error> {
+    async fn connect_candidate(
+        self: &Arc<Self>,
+        host_index: usize,
+    ) -> Result<Role<Candidate>, Error> {
         let attempt = async {
-            let (session, mut io) = self.connect(&self.target.hosts[host_index]).await?;
+            let (session, mut io) = match self.connect(&self.target.hosts[host_index]).await? {
+                Role::Primary(connection) => connection,
+                Role::Standby(error) => return Ok(Role::Standby(error)),
+            };
+
             let timeline = drive(session.disclosed_text(sql::READ_TIMELINE), &mut io).await;
-            Ok(Candidate {
+            Ok(Role::Primary(Candidate {
                 timeline: timeline.flatten().unwrap_or_default(),
                 host_index,
                 session,
                 io,
-            })
+            }))
         };
 
         let timed_out = || dial::no_connection(&self.target.endpoints(), IoErrorKind::TimedOut);
@@ -455,8 +497,8 @@ impl PgOpener {
         connected.unwrap_or_else(|| Err(timed_out()))
     }
 
-    /// Connects to one host, which must accept writes.
-    async fn connect(self: &Arc<Self>, host: &Host) -> Result<(Session, IoTask), Error> {
+    /// Connects to one host, and finds out whether it accepts writes.
+    async fn connect(self: &Arc<Self>, host: &Host) -> Result<Role<(Session, IoTask)>, Error> {
         let addresses = host.addresses(&self.runtime).await?;
         let host = &self.target.with_current_login(host).await;
         let connected = match self.connect_to_any(&host.config, &addresses).await {
@@ -478,9 +520,12 @@ impl PgOpener {
         let session = Session::new(client, sql, version, &self.runtime);
 
         match row.try_get(0).map_err(to_error)? {
-            "off" => Ok((session, io)),
-            "on" if self.claims.events.is_read_only() => Ok((session, io)),
-            state => Err(errors::read_only_error(&host.endpoint, state)),
+            "off" => Ok(Role::Primary((session, io))),
+            "on" if self.claims.events.is_read_only() => Ok(Role::Primary((session, io))),
+            state => Ok(Role::Standby(errors::read_only_error(
+                &host.endpoint,
+                state,
+            ))),
         }
     }
 

@@ -154,6 +154,47 @@ async fn timeout_does_not_blame_the_name_of_another_store() {
     }
 }
 
+fn has_tables(server: &PostgresServer) -> bool {
+    server.query("SELECT count(*) FROM pg_namespace WHERE nspname = 'leasehold'") == ["1"]
+}
+
+#[tokio::test]
+async fn old_primary_that_returns_does_not_beat_a_slow_name() {
+    let old = PostgresServer::start();
+    let new = old.start_standby("new");
+    assert_eq!(new.query("SELECT pg_promote()"), ["t"]);
+    let [old_name, new_name] = [Name::new(), Name::new()];
+    let is_first = AtomicBool::new(true);
+    test_resolver::replace(&old_name.0, move || {
+        if is_first.swap(false, Ordering::Relaxed) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        Ok(Ipv4Addr::LOCALHOST)
+    });
+    new_name.resolve_after(Duration::from_secs(2));
+
+    let url = postgres_url(&[old_name.at(old.port()), new_name.at(new.port())]);
+    Client::connect(&url).await.unwrap();
+
+    assert!(has_tables(&new) && !has_tables(&old));
+}
+
+#[tokio::test]
+async fn rejected_login_is_not_repeated_beside_a_slow_name() {
+    let server = PostgresServer::start();
+    server.query("CREATE ROLE app LOGIN PASSWORD 'right'");
+    server.require_password("app");
+    let proxy = Proxy::for_port(server.port());
+    let slow = Name::new();
+    slow.resolve_after(Duration::from_secs(2));
+    let hosts = format!("127.0.0.1:{},{}", proxy.port(), slow.at(server.port()));
+
+    let connected = Client::connect(&format!("postgres://app:wrong@{hosts}/postgres")).await;
+
+    assert_eq!(connected.unwrap_err().kind(), ErrorKind::Permission);
+    assert_eq!(proxy.connection_count(), 1);
+}
+
 #[tokio::test]
 async fn retry_beside_a_slow_name_avoids_the_old_primary() {
     let old = PostgresServer::start();
@@ -184,9 +225,6 @@ async fn retry_beside_a_slow_name_avoids_the_old_primary() {
     });
 
     let connecting = tokio::spawn(async move { Client::connect(&url).await });
-    let has_tables = |server: &PostgresServer| {
-        server.query("SELECT count(*) FROM pg_namespace WHERE nspname = 'leasehold'") == ["1"]
-    };
     until("no server was chosen", async || {
         has_tables(&old) || has_tables(&new)
     })

@@ -48,7 +48,8 @@ async fn read_pages(locks: &Locks) -> Result<Vec<Inspection>, Error> {
     let mut next = Some(String::new());
     while let Some(after) = next {
         let read = read_page(locks, &after);
-        let page = locks.page_reads.share(&after, read).await?;
+        let may_overlap = locks.store.overlaps_requests();
+        let page = locks.page_reads.share(&after, may_overlap, read).await?;
         inspections.extend(page.locks);
         next = page.next;
     }

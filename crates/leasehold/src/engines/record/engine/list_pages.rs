@@ -1,4 +1,4 @@
-//! Reads the pages of a client's listings, one at a time.
+//! Reads the pages of a client's listings, only a few at a time.
 //!
 //! Most stores execute the requests of a connection in order, so a renewal would wait for every page
 //! that was requested before it. Listings therefore take turns, and those that wait for the same
@@ -9,7 +9,11 @@ use crate::engine::Inspection;
 use crate::error::Error;
 use crate::runtime::Unpoisoned;
 use std::sync::{Arc, Mutex, Weak};
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
+
+/// If a store overlaps its requests, single reads would make staggered listings wait for each
+/// other's round trips. This many pages keep a distant server busy, and delay a renewal little.
+const MAX_OVERLAPPING_READS: u32 = 16;
 
 /// The locks in use on one page.
 #[derive(Clone, Debug, Default)]
@@ -20,11 +24,19 @@ pub(super) struct ListedPage {
 }
 
 /// The page reads of one client.
-#[derive(Default)]
 pub(super) struct PageReads {
     /// Held during a read, and granted in arrival order.
-    turn: tokio::sync::Mutex<()>,
+    turns: Semaphore,
     waiting: Mutex<Vec<Weak<SharedRead>>>,
+}
+
+impl Default for PageReads {
+    fn default() -> PageReads {
+        PageReads {
+            turns: Semaphore::new(MAX_OVERLAPPING_READS as usize),
+            waiting: Mutex::default(),
+        }
+    }
 }
 
 struct SharedRead {
@@ -34,17 +46,24 @@ struct SharedRead {
 
 impl PageReads {
     /// Returns the page that starts after this name, from `read` or from another caller's read.
+    /// Unless reads `may_overlap`, only one runs at a time.
     ///
     /// # Cancel safety
     /// If the caller that reads gives up, another one takes over.
     pub(super) async fn share(
         &self,
         after: &str,
+        may_overlap: bool,
         read: impl Future<Output = Result<ListedPage, Error>>,
     ) -> Result<ListedPage, Error> {
         let shared = self.join(after);
+        let permits = if may_overlap {
+            1
+        } else {
+            MAX_OVERLAPPING_READS
+        };
         let read_in_turn = || async {
-            let _turn = self.turn.lock().await;
+            let _turn = self.turns.acquire_many(permits).await;
             let started = Arc::downgrade(&shared);
             self.waiting.locked().retain(|read| !read.ptr_eq(&started));
             read.await
@@ -93,7 +112,7 @@ mod tests {
                 ..ListedPage::default()
             })
         };
-        reads.share(after, read).await.unwrap().next.unwrap()
+        reads.share(after, false, read).await.unwrap().next.unwrap()
     }
 
     #[tokio::test(start_paused = true)]
@@ -104,6 +123,20 @@ mod tests {
         let pages = join_all(requests.map(|(after, second)| request(&reads, after, second))).await;
 
         assert_eq!(pages, ["a0", "a10", "b20", "a10", "a30"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn staggered_listings_overlap_if_the_store_can() {
+        let reads = PageReads::default();
+        let started = Instant::now();
+        let read = async || {
+            sleep(READ_TIME).await;
+            Ok(ListedPage::default())
+        };
+
+        join_all(["a", "b", "c"].map(|after| reads.share(after, true, read()))).await;
+
+        assert_eq!(started.elapsed(), READ_TIME);
     }
 
     #[tokio::test(start_paused = true)]

@@ -153,6 +153,11 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         ))
     }
 
+    /// False if a request is sent only after the response to the previous one.
+    fn overlaps_requests(&self) -> bool {
+        true
+    }
+
     /// Reads the next page of records, which may include free ones.
     async fn list(&self, request: PageRequest<'_>) -> Result<Page, Error>;
 
