@@ -6,7 +6,7 @@ import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 
@@ -291,3 +291,103 @@ def test_a_release_that_may_leak_the_lock_warns_once(
         inner(lock)
 
     assert caplog.text.count(f"{name!r} stays held") == warnings
+
+
+def release_lock_in_block(lock: Lock) -> None:
+    with lock:
+        lock.release()
+
+
+def release_lock_in_exit_stack(lock: Lock) -> None:
+    with ExitStack() as stack:
+        stack.enter_context(lock)
+        lock.release()
+
+
+def release_lock_in_decorated_function(lock: Lock) -> None:
+    lock(lock.release)()
+
+
+def release_lock_and_raise(lock: Lock) -> None:
+    with suppress(KeyError), lock:
+        lock.release()
+        raise KeyError
+
+
+def release_lock_and_acquire_again(lock: Lock) -> None:
+    with lock:
+        lock.release()
+        lock.acquire()
+
+
+@pytest.mark.parametrize("is_block", [True, False], ids=["with", "acquire"])
+@pytest.mark.parametrize(
+    "inner",
+    [
+        release_lock_in_block,
+        release_lock_in_exit_stack,
+        release_lock_in_decorated_function,
+        release_lock_and_raise,
+        release_lock_and_acquire_again,
+    ],
+)
+def test_a_blocks_exit_spares_older_entries(
+    locks: Locks, name: str, inner: Callable[[Lock], None], is_block: bool
+) -> None:
+    lock = locks.lock(name, reentrant=True)
+
+    with lock if is_block else acquired(lock):
+        inner(lock)
+
+        assert lock.owned()
+        assert not locks.lock(name).acquire(blocking=False)
+
+    assert not lock.locked()
+
+
+@pytest.mark.parametrize("acquires_again", [False, True])
+def test_an_async_blocks_exit_spares_older_entries(
+    locks: Locks, name: str, acquires_again: bool
+) -> None:
+    async def main() -> None:
+        lock = locks.lock(name, reentrant=True)
+        await lock.acquire_async()
+
+        async with lock:
+            await lock.release_async()
+            if acquires_again:
+                await lock.acquire_async()
+
+        assert await lock.owned_async()
+        assert not await locks.lock(name).acquire_async(blocking=False)
+        await lock.release_async()
+        assert not await lock.locked_async()
+
+    asyncio.run(main())
+
+
+def test_a_blocks_exit_spares_an_older_permit(locks: Locks, name: str) -> None:
+    semaphore = locks.semaphore(name, 2)
+
+    with acquired(semaphore):
+        release_lock_in_block(semaphore)
+
+        assert len(locks.inspect(name).holders) == 1
+
+    assert not locks.inspect(name).holders
+
+
+def test_nested_blocks_can_give_up_the_lock_for_a_while(locks: Locks, name: str) -> None:
+    lock = locks.lock(name, reentrant=True)
+
+    with lock:
+        with lock:
+            lock.release()
+            lock.release()
+            assert not lock.locked()
+            lock.acquire()
+            lock.acquire()
+
+        assert lock.owned()
+
+    assert not lock.locked()

@@ -213,7 +213,9 @@ class BaseLock:
         # section makes the exit do nothing.
         loose = [each for each in sections if not each.is_paired]
         if unmatched.is_paired:
-            return _choose(_own(loose)) or Section()
+            # The block may have acquired the lock again. An older section belongs to its caller.
+            newer = [each for each in loose if each.serial_number > unmatched.serial_number]
+            return _choose(_own(newer)) or Section()
         return _choose(_own(loose) or loose or _own(sections)) or Section()
 
     if TYPE_CHECKING:

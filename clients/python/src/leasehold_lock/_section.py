@@ -21,7 +21,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
-from itertools import takewhile
+from itertools import count, takewhile
 from types import AsyncGeneratorType, CoroutineType, FrameType, MethodType
 from typing import Any, cast
 
@@ -35,6 +35,8 @@ _unentered: dict[FrameType, Section] = {}
 
 _WITH_OPCODES = ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
 """The instructions by which a `with` statement looks up its exit function."""
+
+_serial_numbers = count(1)
 
 _logged_reasons: set[str] = set()
 """What `_warn_still_held` has logged. Each warns once, however many names a program locks."""
@@ -63,6 +65,8 @@ class Section:
 
     owner: Callable[[], object]
     """Returns the thread, greenlet or task. Weak, so that Python can close an abandoned task."""
+    serial_number = 0
+    """Larger for a section that began later."""
     on_close: Callable[[], None] | None = None
     ended_inner: Section | None = None
     """An entry inside this block that was ended through its handle, and may be released again."""
@@ -105,6 +109,7 @@ class Section:
     def open(self, table: dict[Section, None], owner: object) -> None:
         """Begin the section, before its lock is acquired."""
         self.owner = weakref.ref(owner)
+        self.serial_number = next(_serial_numbers)
         self.table = table
 
     def close(self) -> Hold | None:
