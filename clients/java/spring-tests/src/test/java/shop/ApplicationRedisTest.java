@@ -7,6 +7,7 @@ import dev.leasehold.Hold;
 import dev.leasehold.Leasehold;
 import dev.leasehold.testkit.Ports;
 import dev.leasehold.testkit.RedisServer;
+import java.io.IOException;
 import java.io.InputStream;
 import java.io.OutputStream;
 import java.nio.file.Files;
@@ -14,6 +15,8 @@ import java.nio.file.Path;
 import java.security.KeyStore;
 import java.security.cert.CertificateFactory;
 import java.util.List;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.springframework.beans.factory.annotation.Value;
@@ -97,10 +100,8 @@ class ApplicationRedisTest {
     createCertificate(directory);
     int port = Ports.freePort();
     String[] properties = {"leasehold.url=", "spring.data.redis.url=rediss://127.0.0.1:" + port};
-    String options =
-        "--tls-port %s --tls-cert-file redis.pem --tls-key-file redis.key --tls-auth-clients no --dir %s";
 
-    try (RedisServer redis = RedisServer.start(options.formatted(port, directory).split(" "))) {
+    try (RedisServer redis = startWithTls(port, directory)) {
       assertThatThrownBy(
               () -> {
                 try (App app = App.start(List.of(), properties)) {
@@ -116,6 +117,88 @@ class ApplicationRedisTest {
         System.clearProperty("javax.net.ssl.trustStore");
       }
     }
+  }
+
+  @Test
+  void locksSurviveTheDeletionOfTheExportedTrustStore(@TempDir Path directory) throws Exception {
+    createCertificate(directory);
+    int port = Ports.freePort();
+    String[] properties = {
+      "leasehold.url=",
+      "leasehold.program=" + tracedAgent(directory),
+      "spring.data.redis.url=rediss://127.0.0.1:" + port
+    };
+
+    System.setProperty("javax.net.ssl.trustStore", directory.resolve("trust.jks").toString());
+    try (RedisServer redis = startWithTls(port, directory);
+        App app = App.start(List.of(), properties)) {
+      assertLocksIn(app, redis.url());
+      Path export = exportOf(directory.resolve("redis.pem"));
+
+      // The running agent reconnects without the file.
+      Files.delete(export);
+      redis.send("CLIENT KILL TYPE normal");
+      redis.send("CLIENT KILL TYPE pubsub");
+      assertLocksIn(app, redis.url());
+
+      killAgent(app, directory);
+      assertLocksIn(app, redis.url());
+
+      // A later context of this JVM uses the same export.
+      Files.delete(export);
+      try (App later = App.start(List.of(), properties)) {
+        assertLocksIn(later, redis.url());
+      }
+    } finally {
+      System.clearProperty("javax.net.ssl.trustStore");
+    }
+  }
+
+  /** Returns a script that writes its process ID to a file, and becomes the agent. */
+  private static Path tracedAgent(Path directory) throws Exception {
+    Path script = directory.resolve("agent");
+    String text = "#!/bin/sh\necho $$ > \"$0.pid\"\nexec \"$LEASEHOLD_PROGRAM\" \"$@\"\n";
+
+    // Linux refuses to execute a file while a child of this JVM has inherited it for writing.
+    String write = "printf %s \"$1\" > \"$0\" && chmod +x \"$0\"";
+    Process writer = new ProcessBuilder("sh", "-c", write, script.toString(), text).start();
+    assertThat(writer.waitFor()).isZero();
+    return script;
+  }
+
+  /** Returns once the client has noticed the agent's death. */
+  private static void killAgent(App app, Path directory) throws Exception {
+    CountDownLatch lost = new CountDownLatch(1);
+    app.bean(Leasehold.class).acquire("witness").onLost(loss -> lost.countDown());
+    long agent = Long.parseLong(Files.readString(directory.resolve("agent.pid")).strip());
+
+    ProcessHandle.of(agent).orElseThrow().destroyForcibly();
+
+    assertThat(lost.await(1, TimeUnit.MINUTES)).isTrue();
+  }
+
+  private static Path exportOf(Path certificate) throws Exception {
+    String pem = Files.readString(certificate);
+    Path temporary = Path.of(System.getProperty("java.io.tmpdir"));
+
+    try (var files = Files.newDirectoryStream(temporary, "leasehold-trust-*.pem")) {
+      for (Path file : files) {
+        try {
+          if (Files.readString(file).contains(pem)) {
+            return file;
+          }
+        } catch (IOException e) {
+          // The file belongs to another JVM.
+        }
+      }
+    }
+    throw new AssertionError("no exported file contains " + certificate);
+  }
+
+  private static RedisServer startWithTls(int port, Path directory) throws IOException {
+    String options =
+        "--tls-port %s --tls-cert-file redis.pem --tls-key-file redis.key --tls-auth-clients no --dir %s";
+    return RedisServer.start(options.formatted(port, directory).split(" "));
   }
 
   private static void createCertificate(Path directory) throws Exception {

@@ -366,6 +366,7 @@ public final class Leasehold implements AutoCloseable {
     private @Nullable Path program;
     private @Nullable Executor callbackExecutor;
     private @Nullable Callable<Credentials> credentials;
+    private Runnable beforeAgentConnect = () -> {};
 
     private Builder() {}
 
@@ -393,6 +394,16 @@ public final class Leasehold implements AutoCloseable {
      */
     public Builder credentials(Callable<Credentials> provider) {
       credentials = Objects.requireNonNull(provider);
+      return this;
+    }
+
+    /**
+     * Runs the task on a background thread each time before the client starts an agent or connects
+     * to one, as to restore a temporary file that the URL names. If it throws, the waiting calls
+     * get an {@link UnavailableException}, and a later call runs it again.
+     */
+    public Builder beforeAgentConnect(Runnable task) {
+      beforeAgentConnect = Objects.requireNonNull(task);
       return this;
     }
 
@@ -450,7 +461,9 @@ public final class Leasehold implements AutoCloseable {
       String providerId = provider == null ? null : UUID.randomUUID().toString();
       String ownHello = Protocol.withIdentity(hello, label, providerId);
 
-      Settings settings = new Settings(ownHello, isMemory ? hello : null, socket, binary, provider);
+      Settings settings =
+          new Settings(
+              ownHello, isMemory ? hello : null, socket, binary, provider, beforeAgentConnect);
       return new Leasehold(new Client(settings, callbackExecutor));
     }
 

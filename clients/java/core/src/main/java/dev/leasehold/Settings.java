@@ -16,13 +16,20 @@ record Settings(
     @Nullable String memoryHello,
     @Nullable Path agent,
     @Nullable Path program,
-    @Nullable Callable<Credentials> credentials) {
+    @Nullable Callable<Credentials> credentials,
+    Runnable beforeAgentConnect) {
   /** Returns the number after which the ids of a new connection begin. */
   long newIdRange() {
     return memoryHello == null ? 0 : MemoryAgent.newIdRange();
   }
 
   Transport open(long idRange) throws IOException {
+    try {
+      beforeAgentConnect.run();
+    } catch (RuntimeException e) {
+      throw new IOException("the connection to the agent cannot be prepared: " + e, e);
+    }
+
     if (agent != null) {
       return Windows.IS_CURRENT ? new NamedPipeTransport(agent) : new SocketTransport(agent);
     }

@@ -91,6 +91,25 @@ class FaultsTest extends Fixture {
   }
 
   @Test
+  void aFailedTaskBeforeConnectingIsReportedAndRunAgain() throws Exception {
+    Path file = directory.resolve("ready");
+    Runnable task =
+        () -> {
+          if (!Files.exists(file)) {
+            throw new IllegalStateException("the disk is full");
+          }
+        };
+    Leasehold locks = closing(Leasehold.builder().url("memory:").beforeAgentConnect(task).build());
+
+    assertThatThrownBy(() -> locks.tryAcquire(name))
+        .isInstanceOf(UnavailableException.class)
+        .hasMessageContaining("the disk is full");
+
+    Files.createFile(file);
+    until(() -> catchThrowable(() -> locks.acquire(name).release()) == null);
+  }
+
+  @Test
   void theReleaseOfAHoldThatWasLostWithItsAgentFreesTheLock() throws Exception {
     Leasehold locks = tracedClient();
     Leasehold rival = client();

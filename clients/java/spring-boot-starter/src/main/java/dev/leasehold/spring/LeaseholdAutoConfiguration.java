@@ -62,6 +62,8 @@ public final class LeaseholdAutoConfiguration {
     String url = properties.url();
     if (!StringUtils.hasText(url) && !StringUtils.hasText(properties.agent())) {
       url = SpringRedis.url(environment, beans);
+      TrustedCertificates.exportIn(url)
+          .ifPresent(export -> builder.beforeAgentConnect(export::restore));
     }
 
     ifSet(ReplicasProperty.addTo(url, environment), builder::url);

@@ -11,7 +11,6 @@ import java.security.KeyStore;
 import java.security.cert.Certificate;
 import java.security.cert.CertificateFactory;
 import java.util.ArrayList;
-import java.util.Base64;
 import java.util.HashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
@@ -33,7 +32,7 @@ final class TrustedCertificates {
           "/etc/ssl/certs", "/etc/pki/tls/certs", "/etc/ssl/ca-bundle.pem", "/etc/ssl/cert.pem");
 
   /** The files that this JVM has written, by their content. */
-  private static final Map<Set<Certificate>, Path> FILES = new HashMap<>();
+  private static final Map<Set<Certificate>, PemFile> FILES = new HashMap<>();
 
   private TrustedCertificates() {}
 
@@ -51,9 +50,9 @@ final class TrustedCertificates {
       }
 
       if (!FILES.containsKey(certificates)) {
-        FILES.put(certificates, write(certificates));
+        FILES.put(certificates, PemFile.create(certificates));
       }
-      return Optional.of(FILES.get(certificates));
+      return Optional.of(FILES.get(certificates).path());
     } catch (IOException | GeneralSecurityException e) {
       LogFactory.getLog(LeaseholdAutoConfiguration.class)
           .warn(
@@ -61,6 +60,13 @@ final class TrustedCertificates {
                   + e);
       return Optional.empty();
     }
+  }
+
+  /** Returns the exported file that this URL names. A URL encodes no character of such a name. */
+  static synchronized Optional<PemFile> exportIn(String url) {
+    return FILES.values().stream()
+        .filter(file -> url.contains(file.path().getFileName().toString()))
+        .findAny();
   }
 
   private static List<Certificate> of(@Nullable KeyStore trustStore)
@@ -113,21 +119,5 @@ final class TrustedCertificates {
       }
     }
     return locations.isEmpty() ? SYSTEM_LOCATIONS : locations;
-  }
-
-  private static Path write(Set<Certificate> certificates)
-      throws IOException, GeneralSecurityException {
-    Base64.Encoder base64 = Base64.getMimeEncoder(64, new byte[] {'\n'});
-    List<String> lines = new ArrayList<>();
-    for (Certificate certificate : certificates) {
-      lines.add("-----BEGIN CERTIFICATE-----");
-      lines.add(base64.encodeToString(certificate.getEncoded()));
-      lines.add("-----END CERTIFICATE-----");
-    }
-
-    // The file must last as long as the JVM, since an agent that dies is started again.
-    Path file = Files.createTempFile("leasehold-trust-", ".pem");
-    file.toFile().deleteOnExit();
-    return Files.write(file, lines);
   }
 }
