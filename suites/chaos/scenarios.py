@@ -170,7 +170,8 @@ def crash_with_lag(stage: Stage, setting: str) -> None:
     def try_acquire(lock: Lock) -> Held | None:
         with suppress(LockError):
             if lock.acquire(blocking=False):
-                return lock.held
+                held: Held = lock.held
+                return held
         return None
 
     early = [acquire(make_lock(locks, f"{{b}}early-{mode}", mode, terms)) for mode in modes]
