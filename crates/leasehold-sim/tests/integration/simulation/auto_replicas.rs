@@ -164,7 +164,9 @@ fn confirmation_takes_one_request() {
         let hot = round_trips_per_hold(8, is_durable);
 
         // In turn, a claim, its confirmation and the release would take three round trips. So
-        // would a hand-off with a renewal and a separate confirmation.
-        assert!(alone < 2.9 && hot < 2.5, "{alone} {hot}");
+        // would a hand-off with a renewal and a separate confirmation. Only `auto` overlaps the
+        // first two, since a wasted wait could cost a lock with `replicas=N` its grant.
+        let max_alone = if is_durable { 3.5 } else { 2.9 };
+        assert!(alone < max_alone && hot < 2.5, "{alone} {hot}");
     }
 }
