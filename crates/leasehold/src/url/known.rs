@@ -9,6 +9,7 @@ use super::scheme::Scheme;
 pub(crate) fn is_known_option(name: &str) -> bool {
     let mut known = STORE_OPTIONS
         .iter()
+        .chain(REDIS_OPTIONS)
         .chain(POSTGRES_TUNING)
         .chain(MYSQL_TUNING)
         .chain(FOREIGN_OPTIONS)
@@ -30,6 +31,7 @@ pub(super) fn options_of(scheme: Scheme) -> impl Iterator<Item = &'static str> {
         Scheme::Objects => &["account", "credentials", "endpoint", "profile", "region"],
         Scheme::Kubernetes => &["context", "in_cluster", "kubeconfig", "lease_names"],
         Scheme::Sqlite => &["fs"],
+        _ if scheme.is_redis() => REDIS_OPTIONS,
         _ => &[],
     };
     let shared = STORE_OPTIONS
@@ -45,10 +47,13 @@ const STORE_OPTIONS: &[&str] = &[
     "access_lease_ms", "built_in_roots", "ca", "cert", "channel_binding", "db", "dbname",
     "enable_cleartext_plugin", "first_store", "host", "hostaddr", "key", "load_balance_hosts",
     "lock_schema", "max_ttl", "passfile", "port", "prefer_socket", "prefix", "readOnly",
-    "replicas", "require_ssl", "schema", "secure_auth", "socket", "ssl-ca", "ssl_ca_certs",
-    "sslcert", "ssl_certfile", "sslkey", "ssl_keyfile", "sslnegotiation", "sslrootcert",
-    "unix_socket", "verify_ca", "verify_identity",
+    "require_ssl", "schema", "secure_auth", "socket", "ssl-ca", "ssl_ca_certs", "sslcert",
+    "ssl_certfile", "sslkey", "ssl_keyfile", "sslnegotiation", "sslrootcert", "unix_socket",
+    "verify_ca", "verify_identity",
 ];
+
+/// The options whose names, and near misses, mean nothing to the other stores.
+const REDIS_OPTIONS: &[&str] = &["replicas"];
 
 #[rustfmt::skip]
 const POSTGRES_TUNING: &[&str] = &[

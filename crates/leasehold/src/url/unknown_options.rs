@@ -352,6 +352,18 @@ mod tests {
     }
 
     #[test]
+    fn near_miss_of_replicas_matters_only_to_redis() {
+        for store in STORES {
+            let text = format!("{store}?replies=1");
+
+            let is_kept = clean_url(&text).unwrap() == text;
+
+            assert_eq!(is_kept, store.starts_with("red"), "{store}");
+            assert_eq!(url_warnings(&text).is_empty(), is_kept, "{store}");
+        }
+    }
+
+    #[test]
     fn listed_options_of_other_clients_get_no_warning() {
         for store in STORES {
             let text = format!("{store}?pool_size=5");
