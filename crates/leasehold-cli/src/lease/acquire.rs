@@ -475,8 +475,7 @@ fn wait_reason(request: &LockRequest, store: &Store, lock: &Inspection) -> Strin
         .iter()
         .all(|holder| holder.client_info().is_some_and(is_own));
 
-    let url = Url::parse(store.url());
-    let has_url_replicas = url.replicas().is_some_and(|value| value != "0");
+    let has_url_replicas = Url::parse(store.url()).waits_for_replicas();
     let too_few_replicas = "too few replicas have confirmed it";
 
     match request.lock.durability() {

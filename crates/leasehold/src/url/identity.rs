@@ -15,6 +15,7 @@ use super::opt_out::{UNVERIFIED_TLS, is_prefer_tls, is_redis_verify_option};
 use super::parse::{Url, has_name, is_same_option};
 use super::redact::with_options;
 use super::scheme::Scheme;
+use percent_encoding::percent_decode_str;
 
 impl Url<'_> {
     /// Returns a canonical form of the URL: without the login, and with the default port and Redis
@@ -78,9 +79,17 @@ impl Url<'_> {
         identity
     }
 
-    /// Returns the value of the option `replicas` of a Redis URL, as it is written.
+    /// True if this is a Redis URL with the option `replicas`, unless that is 0, which means off.
     #[doc(hidden)]
-    pub fn replicas(&self) -> Option<&str> {
+    pub fn waits_for_replicas(&self) -> bool {
+        self.replicas().is_some_and(|text| {
+            let text = percent_decode_str(text).decode_utf8_lossy();
+            text.trim_matches([' ', '"', '\'']).parse() != Ok(0u8)
+        })
+    }
+
+    /// Returns the value of the option `replicas` of a Redis URL, as it is written.
+    fn replicas(&self) -> Option<&str> {
         if !self.scheme().is_some_and(Scheme::is_redis) {
             return None;
         }

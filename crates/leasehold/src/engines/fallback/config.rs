@@ -87,7 +87,7 @@ impl Config {
             ));
         }
 
-        if Url::parse(url).replicas().is_some() {
+        if Url::parse(url).waits_for_replicas() {
             return Err(Error::config(
                 "a client with a fallback cannot wait for replicas: remove the option replicas from the URL, or the fallback",
             ));

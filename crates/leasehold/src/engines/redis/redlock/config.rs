@@ -36,7 +36,7 @@ impl Config {
 
     pub(super) fn parse_with(url: &str, options: &RedisOptions) -> Result<Config, Error> {
         let url = clean_url(url)?;
-        if Url::parse(&url).replicas().is_some() {
+        if Url::parse(&url).waits_for_replicas() {
             return Err(Error::config(
                 "redlock locks on independent servers, and cannot wait for replicas: remove the option replicas from the URL",
             ));
