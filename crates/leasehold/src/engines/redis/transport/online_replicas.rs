@@ -20,6 +20,10 @@ const SYNC_STATES: [&str; 6] = [
 /// in sync acknowledges each second, so after this long the two cannot be confused.
 const LOADING_DETECTION_DELAY: Duration = Duration::from_secs(3);
 
+/// After a longer gap between two readings, a replica may have come into sync and been replaced by
+/// a new one at the same address. A waiter's retries are closer together than this.
+const MAX_READING_INTERVAL: Duration = Duration::from_secs(3);
+
 /// The most seconds since the last sign of life of a replica that counts as loading, and not hung.
 const MAX_LOADING_LAG_SECS: u64 = 1;
 
@@ -28,10 +32,17 @@ const MAX_LOADING_LAG_SECS: u64 = 1;
 pub(crate) struct OnlineReplicas {
     /// The addresses of those that were online at the last confirmation.
     addresses: Vec<String>,
-    /// Since when no replica has acknowledged anything, although some are called online.
-    unacknowledged_since: Option<Instant>,
+    /// Set while no replica has acknowledged anything, although some are called online.
+    unacknowledged: Option<Unacknowledged>,
     /// When the last confirmation failed because they were silent, and its error.
     pub(super) silence: Option<(Instant, Error)>,
+}
+
+/// A series of readings in which the same replicas had acknowledged nothing.
+struct Unacknowledged {
+    addresses: Vec<String>,
+    first_read_at: Instant,
+    last_read_at: Instant,
 }
 
 impl OnlineReplicas {
@@ -47,19 +58,36 @@ impl OnlineReplicas {
 
         let has_no_ack = |line: &Option<&str>| number(*line, "offset") == Some(0);
         if lines.is_empty() || !lines.iter().all(has_no_ack) {
-            self.unacknowledged_since = None;
-        } else if now.since(*self.unacknowledged_since.get_or_insert(now))
-            >= LOADING_DETECTION_DELAY
-        {
+            self.unacknowledged = None;
+        } else if self.record_unacknowledged(&lines, now) >= LOADING_DETECTION_DELAY {
             lines.retain(|line| number(*line, "lag").is_none_or(|lag| lag > MAX_LOADING_LAG_SECS));
         }
 
         self.addresses = lines.into_iter().map(address).collect();
     }
 
+    /// Returns for how long these replicas have been seen to acknowledge nothing.
+    fn record_unacknowledged(&mut self, lines: &[Option<&str>], now: Instant) -> Duration {
+        let addresses: Vec<String> = lines.iter().copied().map(address).collect();
+        let is_continued = |series: &Unacknowledged| {
+            series.addresses == addresses && now.since(series.last_read_at) <= MAX_READING_INTERVAL
+        };
+        let first_read_at = match &self.unacknowledged {
+            Some(series) if is_continued(series) => series.first_read_at,
+            _ => now,
+        };
+
+        self.unacknowledged = Some(Unacknowledged {
+            addresses,
+            first_read_at,
+            last_read_at: now,
+        });
+        now.since(first_read_at)
+    }
+
     /// Records that a replica has acknowledged a write.
     pub(super) fn on_acknowledged(&mut self) {
-        self.unacknowledged_since = None;
+        self.unacknowledged = None;
     }
 }
 
@@ -129,6 +157,23 @@ mod tests {
         replicas.update("role:master\r\nconnected_slaves:1\r\n", 1, START);
 
         assert_eq!(replicas.addresses().len(), 1);
+    }
+
+    #[test]
+    fn each_new_replica_gets_the_whole_delay() {
+        let fresh = "state=online,offset=0,lag=0";
+        for (port, idle_secs) in [(1, 3600), (2, 1)] {
+            let mut replicas = OnlineReplicas::default();
+            let at = |secs| START + Duration::from_secs(secs);
+            let earlier = format!("slave0:ip=h,port={port},{fresh}\r\n");
+            (0..=5).for_each(|secs| replicas.update(&earlier, 1, at(secs)));
+            assert!(replicas.addresses().is_empty());
+
+            let counts = [0, 1, 2, 3]
+                .map(|secs| count_online(&mut replicas, fresh, at(5 + idle_secs + secs)));
+
+            assert_eq!(counts, [1, 1, 1, 0], "port {port}");
+        }
     }
 
     #[test]
