@@ -2,6 +2,7 @@
 
 use crate::support::agent::Agent;
 use crate::support::{TestDir, wait_for};
+use leasehold_testkit::redis::RedisServer;
 use serde_json::{Value, json};
 
 /// Long enough that no lease expires during a test.
@@ -367,4 +368,26 @@ fn unconfirmed_release_returns_warning() {
             .contains("the release of a"),
         "{response}"
     );
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+fn unconfirmed_detach_names_the_hung_replica() {
+    let dir = TestDir::new();
+    let primary = RedisServer::start_with(&["--repl-diskless-sync-delay", "0"]);
+    let port = primary.port().to_string();
+    let replica = RedisServer::start_with(&["--replicaof", "127.0.0.1", &port]);
+    wait_for("the replica", || {
+        let info = primary.send_inline("INFO replication").unwrap();
+        info.contains("state=online").then_some(())
+    });
+    let mut agent = Agent::start(&dir, &format!("{}?replicas=auto", primary.url()));
+    let grant = agent.acquire(json!({"name": "a"}));
+    replica.freeze();
+
+    let response = agent.request("detach", json!({"hold": grant["id"], "ttl_ms": HOUR_MS}));
+
+    let address = format!(":{}", replica.port());
+    assert!(message(&response).contains(&address), "{response}");
+    assert!(message(&response).contains("repl-timeout"), "{response}");
 }

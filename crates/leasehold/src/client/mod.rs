@@ -262,8 +262,9 @@ impl Client {
     /// runs more checks.
     ///
     /// Three warnings are added later, and logged with the `tracing` feature: when unused records
-    /// cannot be removed from the store, when `replicas=auto` has lost its replica, and when a guard outlives
-    /// [`Lock::using`], and so keeps its [end token](crate::Guard::end_token) from being cancelled.
+    /// cannot be removed from the store, when `replicas=auto` has lost a replica, and when a guard
+    /// outlives [`Lock::using`], and so keeps its [end token](crate::Guard::end_token) from being
+    /// cancelled.
     pub fn warnings(&self) -> Vec<String> {
         self.url_warnings
             .iter()

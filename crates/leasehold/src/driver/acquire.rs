@@ -10,7 +10,9 @@ use super::{Driver, ResumedHold, shutdown_error};
 use crate::error::Error;
 use crate::outcome::Released;
 use crate::runtime::Unpoisoned;
-use leasehold_core::{Failed, HoldPolicy, Instant, PermitRequest, ResourceName, Ticket};
+use leasehold_core::{
+    Failed, HoldPolicy, Instant, PermitRequest, RequestError, ResourceName, Ticket,
+};
 use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
@@ -138,12 +140,22 @@ impl Driver {
         match pending.wait().await {
             Ok(hold) => Ok(Some(hold)),
             Err(Failed::Held(_)) => Ok(None),
-            Err(Failed::Error(error)) => Err(error.with_resource(&lock.resource)),
+            Err(Failed::Error(error)) => Err(self.explain_failure(error, &lock.resource)),
             Err(Failed::GrantTooLate) => Err(Error::unavailable(
                 "the store's grant arrived too late to be used",
             )
             .with_resource(&lock.resource)),
         }
+    }
+
+    /// Names the lock, and replaces a mere timeout with its cause if the engine knows it.
+    fn explain_failure(&self, error: Error, resource: &ResourceName) -> Error {
+        if error == Error::unanswered()
+            && let Some(cause) = self.engine.stall_reason(resource)
+        {
+            return cause.with_resource(resource);
+        }
+        error.with_resource(resource)
     }
 
     /// Returns the queue that all tasks of this client with the same spec share.

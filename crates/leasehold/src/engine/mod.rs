@@ -173,6 +173,13 @@ pub trait Engine: Send + Sync + fmt::Debug {
         Vec::new()
     }
 
+    /// Returns why requests for this lock are timing out, if the engine knows the cause.
+    #[doc(hidden)]
+    fn stall_reason(&self, resource: &ResourceName) -> Option<Error> {
+        let _ = resource;
+        None
+    }
+
     /// Returns a warning if this lock's name has a surprising effect in this store.
     fn lock_warning(&self, resource: &ResourceName) -> Option<String> {
         let _ = resource;

@@ -197,6 +197,17 @@ impl DetachedHold {
         Ok((self.send_release(mode).await?, is_live))
     }
 
+    /// Returns why requests for this lock are timing out, if the cause is known.
+    #[doc(hidden)]
+    pub fn stall_reason(&self) -> Option<Error> {
+        let cause = self
+            .session
+            .driver()
+            .engine()
+            .stall_reason(&self.resource)?;
+        Some(cause.with_resource(&self.resource))
+    }
+
     /// Releases a hold on behalf of a client that was killed. The lock then stays in cooldown for
     /// `cooldown`.
     ///

@@ -508,8 +508,12 @@ impl Guard {
             .wait_for(detach_result)
             .await
             .map_err(|reason| {
-                Error::lost(format!("the lease was lost: {reason}"))
-                    .with_resource(hold.active.resource())
+                let resource = hold.active.resource();
+                let message = match hold.driver().engine().stall_reason(resource) {
+                    Some(cause) => format!("the lease was lost: {reason}; {cause}"),
+                    None => format!("the lease was lost: {reason}"),
+                };
+                Error::lost(message).with_resource(resource)
             })?;
 
         let active = &hold.active;

@@ -400,8 +400,13 @@ impl AgentHold {
         };
 
         let detached = try_join_all(guards.into_iter().zip(locks.claims()).map(detach));
-        let unconfirmed =
-            |_| Error::unavailable("the store did not confirm that the lock is detached");
+        let unconfirmed = |_| {
+            let message = "the store did not confirm that the lock is detached";
+            match locks.claims().iter().find_map(DetachedHold::stall_reason) {
+                Some(cause) => Error::unavailable(format!("{message}: {cause}")),
+                None => Error::unavailable(message),
+            }
+        };
         timeout(DETACH_TIMEOUT, detached)
             .await
             .map_err(unconfirmed)??;

@@ -148,7 +148,7 @@ impl RedisEngine {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.locks.warnings.locked().clone();
         warnings.extend(self.locks.fallback_warning());
-        warnings.extend(self.locks.replica_loss.warning());
+        warnings.extend(self.locks.replica_loss.warnings());
         warnings
     }
 }
@@ -272,6 +272,11 @@ impl Engine for RedisEngine {
 
     fn warnings(&self) -> Vec<String> {
         RedisEngine::warnings(self)
+    }
+
+    fn stall_reason(&self, resource: &ResourceName) -> Option<Error> {
+        let error = self.locks.stall_reason(resource)?;
+        Some(error.with_engine(NAME).with_unknown_outcome())
     }
 
     fn close(&self) -> EngineFuture<()> {

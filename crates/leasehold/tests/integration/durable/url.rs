@@ -1,9 +1,11 @@
 //! The URL option `replicas`, which applies to every lock of a client.
 
 use super::{TTL, await_empty, start_with_replica, wait_until_acknowledging};
+use crate::support::cluster::{RedisCluster, SHARDS};
 use crate::support::redis::{RedisServer, call_counts, count};
 use futures_util::future::join_all;
 use leasehold::{Client, Durability, Error, ErrorKind, Lock, LossReason};
+use leasehold_testkit::proxy::Proxy;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -189,7 +191,8 @@ async fn detached_hold_is_renewed_only_with_replica() {
     for hold in &holds {
         assert_names_replica(&hold.renew(LONG_TTL).await.unwrap_err(), &replica);
     }
-    assert!(live.detach().await.is_err());
+    let error = live.detach().await.unwrap_err();
+    assert!(error.to_string().contains("repl-timeout"), "{error}");
 
     // The failed detach has outlasted a lease.
     assert!(!resumed.remaining().is_zero());
@@ -221,6 +224,117 @@ async fn lost_replica_gets_one_warning_and_no_waits() {
         matches!(&warnings[..], [warning] if warning.contains("without an online replica")),
         "{warnings:?}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_warns_only_of_shards_that_lose_a_replica() {
+    let mut cluster = RedisCluster::start(1);
+    for primary in &cluster.nodes[..SHARDS] {
+        await_replication_state(primary, "state=online").await;
+    }
+    cluster.nodes[SHARDS].kill();
+    await_replication_state(&cluster.nodes[0], "connected_slaves:0").await;
+    let url = format!("{}?replicas=auto", cluster.url());
+    let client = Client::connect(&url).await.unwrap();
+    let lock_each_shard = async |cluster: &RedisCluster, number| {
+        for shard in (0..SHARDS).rev() {
+            let lock = client.mutex(cluster.name_on_shard(shard, number)).unwrap();
+            lock.acquire().await.unwrap().release().await.unwrap();
+        }
+    };
+    lock_each_shard(&cluster, 0).await;
+    assert_eq!(client.warnings(), [""; 0]);
+
+    // One shard loses its replica, and another one its primary.
+    cluster.nodes[SHARDS + 1].kill();
+    await_replication_state(&cluster.nodes[1], "connected_slaves:0").await;
+    cluster.nodes[2].kill();
+    cluster.nodes[SHARDS + 2].query::<()>(&["CLUSTER", "FAILOVER", "TAKEOVER"]);
+    lock_each_shard(&cluster, 1).await;
+    lock_each_shard(&cluster, 2).await;
+
+    let warnings = client.warnings();
+    assert_eq!(warnings.len(), 2, "{warnings:?}");
+    for index in [1, SHARDS + 2] {
+        let port = format!(":{} ", cluster.nodes[index].port());
+        assert!(warnings.concat().contains(&port), "{warnings:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn held_lock_is_busy_while_replica_hangs() {
+    let (primary, replica) = start_with_replica();
+    let plain = Client::connect(&primary.url()).await.unwrap();
+    let mut guards = Vec::new();
+    for n in 0..3 {
+        let lock = plain.mutex(format!("held{n}")).unwrap().ttl(LONG_TTL);
+        guards.push(lock.acquire().await.unwrap());
+    }
+
+    for replicas in ["auto", "1"] {
+        let client = connect(&primary, replicas).await;
+        for _ in 0..5 {
+            let guard = client.mutex("free").unwrap().acquire().await.unwrap();
+            guard.release().await.unwrap();
+        }
+
+        replica.freeze();
+        for guard in &guards {
+            let lock = client.mutex(guard.resource().as_str()).unwrap();
+            assert!(lock.try_acquire().await.unwrap().is_none(), "{replicas}");
+            // A wait for the replica would time out meanwhile.
+            sleep(Duration::from_millis(700)).await;
+        }
+        replica.thaw();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn held_lock_wastes_no_wait_for_a_slow_replica() {
+    let primary = RedisServer::start_with(&["--repl-diskless-sync-delay", "0"]);
+    let link = Proxy::for_port(primary.port());
+    let _replica = RedisServer::start_with(&["--replicaof", "127.0.0.1", &link.port().to_string()]);
+    wait_until_acknowledging(&primary);
+    link.set_delay(Duration::from_millis(50));
+    let plain = Client::connect(&primary.url()).await.unwrap();
+    let _held = plain.mutex("held").unwrap().acquire().await.unwrap();
+
+    for replicas in ["auto", "1"] {
+        let client = connect(&primary, replicas).await;
+        let _free = client
+            .mutex(replicas)
+            .unwrap()
+            .ttl(LONG_TTL)
+            .acquire()
+            .await
+            .unwrap();
+        let waits = count(&call_counts(&primary), "wait");
+
+        let attempt = client.mutex("held").unwrap().try_acquire().await;
+
+        assert!(attempt.unwrap().is_none());
+        sleep(Duration::from_millis(200)).await;
+        assert_eq!(count(&call_counts(&primary), "wait"), waits, "{replicas}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiter_with_short_ttl_learns_of_hung_replica() {
+    let (primary, replica) = start_with_replica();
+    let client = connect(&primary, "auto").await;
+    replica.freeze();
+    // The waits of the other lock outlast the requests of the one with the short TTL.
+    let other = client.mutex("long").unwrap();
+    let other = tokio::spawn(async move { other.acquire().await.map(drop) });
+    let short = client.mutex("short").unwrap();
+
+    let result = short
+        .ttl(Duration::from_millis(600))
+        .acquire_timeout(TTL)
+        .await;
+
+    assert_names_replica(&result.unwrap_err(), &replica);
+    other.abort();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -347,5 +461,22 @@ async fn option_is_never_ignored() {
 
         assert_eq!(error.kind(), ErrorKind::Config);
         assert!(error.to_string().contains(expected), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn zero_is_off_with_redlock_and_a_fallback() {
+    let servers = [(); 3].map(|()| RedisServer::start());
+    let hosts = servers
+        .each_ref()
+        .map(|server| format!("127.0.0.1:{}", server.port()));
+
+    for zero in ["0", "%220%22"] {
+        let redlock = format!("redlock://{}?replicas={zero}", hosts.join(","));
+        let single = format!("{}?replicas={zero}", servers[0].url());
+        let with_fallback = Client::builder().fallback(leasehold::Fallback::LocalUnsafe);
+
+        Client::connect(&redlock).await.unwrap();
+        with_fallback.connect(&single).await.unwrap();
     }
 }

@@ -7,14 +7,14 @@
 use super::locks::Locks;
 use crate::engine::{Operation, Parked, Request, UrlReplicas};
 use crate::engines::record::lost_before_durable;
-use crate::engines::redis::transport::confirmations::OnConfirmed;
+use crate::engines::redis::transport::confirmations::{Interest, OnConfirmed};
 use crate::engines::redis::transport::node::Node;
 use crate::engines::redis::transport::servers::Servers;
 use crate::error::Error;
 use leasehold_core::{Durability, ResourceName};
 use leasehold_wire::{Call, RenewOutcome, Reply, raise, raise_to, renew};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 
 impl Locks {
     /// Calls `on_done` once the claim's hold is as durable as its request requires.
@@ -69,13 +69,14 @@ impl Locks {
 
     fn confirm(&self, request: Request, calls: Vec<Call>, on_done: OnConfirmed) {
         self.events.park(request.claim, Parked::UntilDurable);
-        self.send_confirmation(request, calls, on_done);
+        self.send_confirmation(request, calls, Interest::Always, on_done);
     }
 
     pub(super) fn send_confirmation(
         &self,
         request: Request,
         calls: Vec<Call>,
+        interest: Interest,
         on_done: OnConfirmed,
     ) {
         match self.servers.node_for(self.slot(&request.resource)) {
@@ -86,9 +87,9 @@ impl Locks {
                     .collect();
                 let mut on_done = self.refresh_slots_on_error(on_done);
                 if self.is_auto(&request) {
-                    on_done = self.warn_of_replica_loss(&node, on_done);
+                    on_done = self.warn_of_replica_loss(&node, &request.resource, on_done);
                 }
-                node.confirm(request, calls, on_done)
+                node.confirm(request, calls, interest, on_done)
             }
             Err(error) => on_done(Err(error.with_unknown_outcome())),
         }
@@ -112,15 +113,25 @@ impl Locks {
         })
     }
 
-    fn warn_of_replica_loss(&self, node: &Arc<Node>, on_done: OnConfirmed) -> OnConfirmed {
+    fn warn_of_replica_loss(
+        &self,
+        node: &Arc<Node>,
+        resource: &ResourceName,
+        on_done: OnConfirmed,
+    ) -> OnConfirmed {
         let replica_loss = Arc::clone(&self.replica_loss);
         let node = Arc::downgrade(node);
+        let slot = self.slot(resource);
+        let cluster = match &self.servers {
+            Servers::Cluster(cluster) => Arc::downgrade(cluster),
+            Servers::One(_) => Weak::new(),
+        };
 
         Box::new(move |reply| {
             if reply.is_ok()
                 && let Some(node) = node.upgrade()
             {
-                replica_loss.check(&node);
+                replica_loss.check(&node, slot, cluster.upgrade().as_deref());
             }
             on_done(reply);
         })
@@ -143,6 +154,12 @@ impl Locks {
 
         let node = self.servers.node_for(self.slot(&request.resource)).ok()?;
         node.confirmations.recent_silence(self.runtime.now())
+    }
+
+    /// Returns the error that names the lock's replicas, if `replicas=auto` has found them silent.
+    pub(crate) fn stall_reason(&self, resource: &ResourceName) -> Option<Error> {
+        let node = self.servers.node_for(self.slot(resource)).ok()?;
+        node.confirmations.stall_reason(self.runtime.now())
     }
 
     /// True if the replicas or the disk did not confirm the last write in time.

@@ -1,40 +1,82 @@
-//! Warns once if `replicas=auto` grants a lock without a replica, although there was one before.
+//! Warns once per primary if `replicas=auto` grants a lock without the replica that its shard had.
 
+use crate::engines::redis::transport::cluster::Cluster;
 use crate::engines::redis::transport::node::Node;
 use crate::runtime::Unpoisoned;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, Weak};
 
 /// This belongs to the client, since a Cluster's failover replaces one node with another.
 #[derive(Default)]
 pub(crate) struct ReplicaLoss {
-    has_seen_replica: AtomicBool,
-    warning: OnceLock<String>,
+    /// The shards that had a replica at their last confirmation.
+    replicated: Mutex<Vec<Shard>>,
+    warnings: Mutex<Vec<String>>,
+}
+
+/// A primary and its replicas.
+struct Shard {
+    primary: Weak<Node>,
+    /// One of its slots on a Cluster, by which the primary's successor is found.
+    slot: Option<u16>,
 }
 
 impl ReplicaLoss {
-    /// Called after each successful confirmation of `replicas=auto`.
-    pub(super) fn check(&self, node: &Node) {
-        let replicas = &node.confirmations.online_replicas;
-        if !replicas.locked().addresses().is_empty() {
-            return self.has_seen_replica.store(true, Ordering::Relaxed);
-        }
-        if !self.has_seen_replica.load(Ordering::Relaxed) {
-            return;
-        }
+    /// Called after each successful confirmation of `replicas=auto`, with the slot of its lock.
+    pub(super) fn check(&self, node: &Arc<Node>, slot: Option<u16>, cluster: Option<&Cluster>) {
+        let has_replica = !node
+            .confirmations
+            .online_replicas
+            .locked()
+            .addresses()
+            .is_empty();
 
-        self.warning.get_or_init(|| {
-            let warning = format!(
-                "{:?} was left without an online replica: until it has one, replicas=auto grants locks that a crash of this server can lose",
-                node.target.address
-            );
-            #[cfg(feature = "tracing")]
-            tracing::warn!(target: "leasehold", "{warning}");
-            warning
-        });
+        let mut replicated = self.replicated.locked();
+        let count = replicated.len();
+        replicated.retain(|shard| !shard.is_served_by(node, cluster));
+        let had_replica = replicated.len() < count;
+        if has_replica {
+            let primary = Arc::downgrade(node);
+            replicated.push(Shard { primary, slot });
+        }
+        drop(replicated);
+
+        if had_replica && !has_replica {
+            self.warn_once(node);
+        }
     }
 
-    pub(crate) fn warning(&self) -> Option<String> {
-        self.warning.get().cloned()
+    fn warn_once(&self, node: &Node) {
+        let warning = format!(
+            "{:?} was left without an online replica: until it has one, replicas=auto grants locks that a crash of this server can lose",
+            node.target.address
+        );
+
+        let mut warnings = self.warnings.locked();
+        if warnings.contains(&warning) {
+            return;
+        }
+        warnings.push(warning.clone());
+        drop(warnings);
+
+        #[cfg(feature = "tracing")]
+        tracing::warn!(target: "leasehold", "{warning}");
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.warnings.locked().clone()
+    }
+}
+
+impl Shard {
+    fn is_served_by(&self, node: &Arc<Node>, cluster: Option<&Cluster>) -> bool {
+        // A Cluster's node is closed once it has no slots. Until then, the slot has only migrated.
+        if let Some(primary) = self.primary.upgrade()
+            && !primary.is_closed()
+        {
+            return Arc::ptr_eq(&primary, node);
+        }
+
+        let successor = cluster.and_then(|cluster| cluster.owner(self.slot).ok());
+        successor.is_some_and(|successor| Arc::ptr_eq(&successor, node))
     }
 }

@@ -44,6 +44,13 @@ const MIN_EVERYSEC_TTL: Duration = Duration::from_secs(9);
 /// How long to wait for the replicas. After that, the lock is released.
 const MAX_REPLICA_LAG: Duration = Duration::from_millis(500);
 
+/// The longest confirmation after which the next one is expected to be short too.
+const MAX_PROMPT_DURATION: Duration = Duration::from_millis(20);
+
+/// For how long a silence of the replicas counts as the cause of timeouts. It covers the longest
+/// delay between two retries with the default heartbeat.
+const MAX_SILENCE_AGE: Duration = Duration::from_secs(3);
+
 /// The claims that await confirmation on one server. One `WAIT` runs at a time, and confirms all
 /// claims that arrived since the previous one.
 #[derive(Default)]
@@ -55,8 +62,20 @@ pub(crate) struct Confirmations {
     /// True if the last confirmation failed. New durable claims are then held back until one
     /// succeeds.
     pub(crate) is_lagging: AtomicBool,
+    /// True if no confirmation is pending, and the last one succeeded quickly. Written only under
+    /// the mutex of `waiting`.
+    is_prompt: AtomicBool,
     /// Only `replicas=auto` updates this.
     pub(crate) online_replicas: Mutex<OnlineReplicas>,
+    /// Like `OnlineReplicas::silence`, but it remains while the next confirmation is waiting.
+    last_silence: Mutex<Option<(Instant, Error)>>,
+}
+
+/// For how long a claim needs the result of its confirmation.
+pub(crate) enum Interest {
+    Always,
+    /// Until the value is dropped, which discards the confirmation.
+    WhileAlive(Weak<()>),
 }
 
 /// A request that awaits confirmation: a grant, a renewal, or a new claim that is held back until
@@ -65,6 +84,13 @@ struct Unconfirmed {
     request: Request,
     /// The scripts to run before the wait. The last one writes.
     calls: Vec<Call>,
+    interest: Interest,
+}
+
+impl Unconfirmed {
+    fn is_discarded(&self) -> bool {
+        matches!(&self.interest, Interest::WhileAlive(owner) if owner.strong_count() == 0)
+    }
 }
 
 /// For each claim of a batch: the reply to its first script, or why it is not durable.
@@ -85,6 +111,41 @@ impl Confirmations {
     pub(crate) fn recent_silence(&self, now: Instant) -> Option<Error> {
         let (at, error) = self.online_replicas.locked().silence.clone()?;
         (now.since(at) < MAX_REPLICA_LAG).then_some(error)
+    }
+
+    /// Like [`Confirmations::recent_silence`], but long enough to explain a timeout.
+    pub(crate) fn stall_reason(&self, now: Instant) -> Option<Error> {
+        let (at, error) = self.last_silence.locked().clone()?;
+        (now.since(at) < MAX_SILENCE_AGE).then_some(error)
+    }
+
+    /// True if a confirmation would start at once, and probably be short.
+    pub(crate) fn is_prompt(&self) -> bool {
+        self.is_prompt.load(Ordering::Relaxed)
+    }
+
+    fn push(&self, item: Unconfirmed, then: OnConfirmed) {
+        let mut waiting = self.waiting.locked();
+        waiting.push((item, then));
+        self.is_prompt.store(false, Ordering::Relaxed);
+    }
+
+    /// Records what a finished batch has shown about the replicas or the disk.
+    fn record_outcome(&self, batch: &[Unconfirmed], results: &BatchResults, duration: Duration) {
+        let has_failed = results.iter().any(Result::is_err);
+
+        // Holding claims back after a discarded confirmation would fail those for held locks, which
+        // need no replica.
+        if !batch.iter().all(Unconfirmed::is_discarded) {
+            self.is_lagging.store(has_failed, Ordering::Relaxed);
+        }
+
+        let silence = self.online_replicas.locked().silence.clone();
+        *self.last_silence.locked() = silence;
+
+        let waiting = self.waiting.locked();
+        let is_prompt = waiting.is_empty() && !has_failed && duration <= MAX_PROMPT_DURATION;
+        self.is_prompt.store(is_prompt, Ordering::Relaxed);
     }
 
     /// Wakes the confirmation task, so that it exits.
@@ -109,12 +170,20 @@ impl Confirmations {
 
 impl Node {
     /// Runs `calls`, the last of which must write, and confirms that their effect is durable.
-    pub(crate) fn confirm(self: &Arc<Node>, request: Request, calls: Vec<Call>, then: OnConfirmed) {
+    pub(crate) fn confirm(
+        self: &Arc<Node>,
+        request: Request,
+        calls: Vec<Call>,
+        interest: Interest,
+        then: OnConfirmed,
+    ) {
         let confirmations = &self.confirmations;
-        confirmations
-            .waiting
-            .locked()
-            .push((Unconfirmed { request, calls }, then));
+        let item = Unconfirmed {
+            request,
+            calls,
+            interest,
+        };
+        confirmations.push(item, then);
 
         if !confirmations.started.swap(true, Ordering::AcqRel) {
             self.runtime.spawn(run_confirmations(
@@ -156,9 +225,9 @@ impl Node {
         });
         let results = confirmed.unwrap_or_else(|error| vec![Err(error); batch.len()]);
 
+        let duration = self.runtime.now().since(now);
         self.confirmations
-            .is_lagging
-            .store(results.iter().any(Result::is_err), Ordering::Relaxed);
+            .record_outcome(&batch, &results, duration);
 
         // The server may still have the grant, so a failed confirmation has an unknown outcome.
         for (then, confirmed) in callbacks.into_iter().zip(results) {
@@ -278,7 +347,9 @@ impl Node {
             self.target.address,
             replicas.addresses().join(" or ")
         ));
-        replicas.silence = Some((self.runtime.now(), error.clone()));
+        if !batch.iter().all(Unconfirmed::is_discarded) {
+            replicas.silence = Some((self.runtime.now(), error.clone()));
+        }
         Err(error)
     }
 
