@@ -385,3 +385,23 @@ async fn waiter_requests_do_not_pile_up_under_long_lease() {
     held.release().await.unwrap();
     waiting.await.unwrap().release().await.unwrap();
 }
+
+#[tokio::test]
+async fn client_with_password_logs_in_once_that_is_demanded() {
+    let server = EtcdServer::start();
+    let url = url_with_user(&server, "app:right");
+    let holder = Client::connect(&url).await.unwrap();
+    let follower = Client::connect(&url).await.unwrap();
+    let guard = acquire(&holder, "a").await;
+    let held = follower.inspect("a").await.unwrap();
+
+    server.enable_auth("leasehold/");
+
+    assert_eq!(
+        guard.release().await.unwrap(),
+        leasehold::Released::Released
+    );
+    let changed = follower.changed("a", &held).await.unwrap();
+    assert!(changed.holders.is_empty());
+    acquire(&holder, "b").await.release().await.unwrap();
+}

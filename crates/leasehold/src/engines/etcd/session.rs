@@ -107,15 +107,17 @@ impl Session {
             reply => return reply,
         }
 
-        // Of several requests that fail with the same token, only the first logs in again.
+        let token = self.replace_token(&token).await?;
+        self.send(method, with_token(request, &token)).await
+    }
+
+    /// Of several requests that fail with the same token, only the first logs in again.
+    async fn replace_token(&self, rejected: &AuthToken) -> Result<AuthToken, Status> {
         let mut current = self.token.lock().await;
-        if *current == token {
+        if *current == *rejected {
             *current = self.log_in_again().await?;
         }
-        let token = current.clone();
-        drop(current);
-
-        self.send(method, with_token(request, &token)).await
+        Ok(current.clone())
     }
 
     async fn send<Q, R>(&self, method: &'static str, request: Request<Q>) -> Result<R, Status>
@@ -174,6 +176,22 @@ impl Session {
 
     /// Watches a key, and returns its events once the server has confirmed the watch.
     pub(super) async fn watch(&self, key: &str) -> Result<Streaming<WatchResponse>, Status> {
+        let token = self.token.lock().await.clone();
+        match self.watch_with(key, &token).await {
+            // The rejection does not say whether the token is the cause.
+            Err(status) if self.login.is_set() && status.code() == Code::PermissionDenied => {}
+            watching => return watching,
+        }
+
+        let token = self.replace_token(&token).await?;
+        self.watch_with(key, &token).await
+    }
+
+    async fn watch_with(
+        &self,
+        key: &str,
+        token: &AuthToken,
+    ) -> Result<Streaming<WatchResponse>, Status> {
         let create = Some(RangeRequest {
             key: key.into(),
             range_end: Vec::new(),
@@ -181,7 +199,7 @@ impl Session {
         // The stream of requests stays open after its only message, for as long as the watch.
         let mut request = with_token(
             stream::iter([WatchRequest { create }]).chain(stream::pending()),
-            &*self.token.lock().await,
+            token,
         );
         // Makes a server without a leader close the stream, so that a watch never stays silent.
         request
@@ -220,11 +238,16 @@ fn with_token<Q>(request: Q, token: &AuthToken) -> Request<Q> {
     request
 }
 
-/// True if a new token is needed: the old one has expired, or permissions have changed.
+/// True if a new token is needed: the old one has expired, permissions have changed, or the server
+/// has begun to demand one.
 fn is_token_expired(status: &Status) -> bool {
-    ["invalid auth token", "revision of auth store is old"]
-        .iter()
-        .any(|text| status.message().contains(text))
+    [
+        "invalid auth token",
+        "revision of auth store is old",
+        "user name is empty",
+    ]
+    .iter()
+    .any(|text| status.message().contains(text))
 }
 
 /// Maps a gRPC status to an error. After a status that is not listed, the server may have executed
