@@ -483,3 +483,41 @@ async fn frozen_server_loses_hold_in_time_and_recovers() {
     let server = KubeServer::start();
     scenarios::freeze(&server.url(), |signal| server.signal(signal)).await;
 }
+
+/// A server that is starting has no roles yet, which the deletion of the binding stands in for.
+#[tokio::test]
+async fn denial_is_an_outage_only_after_a_failed_connection() {
+    let ns = Namespace::create();
+    let manifest = include_str!("../../../../docs/stores/kubernetes.yml");
+    ns.server.apply(&ns.name, manifest);
+    let user = ns.server.token_of(&ns.name, "leasehold");
+    let proxy = Proxy::for_port(ns.server.port());
+    let proxied = ns.server.url_at(proxy.port(), &user);
+    let proxied = proxied.replace("//default", &format!("//{}", ns.name));
+    scenarios::until("access is still denied", async || {
+        Client::connect(&proxied).await.is_ok()
+    })
+    .await;
+    let interrupted = Client::connect(&proxied).await.unwrap();
+    let undisturbed = Client::connect(&ns.url_as(&user)).await.unwrap();
+    proxy.reject_connections(true);
+    proxy.reset_connections();
+    interrupted.inspect("a").await.unwrap_err();
+
+    let group = "/apis/rbac.authorization.k8s.io/v1";
+    let bindings = format!("{group}/namespaces/{}/rolebindings", ns.name);
+    ns.server.call("admin", "DELETE", &bindings, "").unwrap();
+    proxy.reject_connections(false);
+    scenarios::until("access is still allowed", async || {
+        let inspected = undisturbed.inspect("a").await;
+        inspected.is_err_and(|error| error.kind() == ErrorKind::Permission)
+    })
+    .await;
+
+    let error = interrupted.inspect("a").await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unavailable);
+    assert!(
+        error.to_string().contains("may still be starting"),
+        "{error}"
+    );
+}

@@ -6,11 +6,19 @@ use crate::error::Error;
 use crate::net::http::{self, Http};
 use crate::net::tls::{self, Pem};
 use crate::runtime::{Runtime, Unpoisoned};
+use leasehold_core::Instant;
 use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use reqwest::{Method, Request, Response, StatusCode, Url};
 use serde_json::Value;
+use std::error::Error as StdError;
 use std::io;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// For this long after a failed connection, a 403 counts as an outage. A server that is starting
+/// denies every request until it has read the roles (kubernetes/kubernetes#121635).
+const STARTUP_LIMIT: Duration = Duration::from_secs(60);
 
 /// The API server of one namespace.
 pub(super) struct Api {
@@ -18,6 +26,10 @@ pub(super) struct Api {
     pub(super) cluster: Cluster,
     /// The client certificate in use, if it came from an exec plugin.
     certificate: Mutex<Option<Secret>>,
+    /// True once the server has permitted a request.
+    has_worked: AtomicBool,
+    /// When a connection last failed after that.
+    failed_at: Mutex<Option<Instant>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -37,6 +49,8 @@ impl Api {
             http,
             cluster,
             certificate: Mutex::default(),
+            has_worked: AtomicBool::new(false),
+            failed_at: Mutex::default(),
         })
     }
 
@@ -56,7 +70,7 @@ impl Api {
     ) -> Result<ApiResponse, Error> {
         let response = self.request(method, path, body).await?;
         let status = response.status();
-        let read_error = |error: reqwest::Error| self.http.request_error(self.authority(), &error);
+        let read_error = |error: reqwest::Error| self.on_failed_connection(&error);
         let text = response.bytes().await.map_err(read_error)?;
         let json: Value = serde_json::from_slice(&text).unwrap_or_default();
 
@@ -136,9 +150,25 @@ impl Api {
         }
 
         let sent = self.http.client()?.execute(request).await;
-        let response = sent.map_err(|error| self.http.request_error(self.authority(), &*error))?;
+        let response = sent.map_err(|error| self.on_failed_connection(&*error))?;
         self.http.on_response(response.status(), response.headers());
+        if response.status().is_success() {
+            self.has_worked.store(true, Ordering::Relaxed);
+        }
         Ok(response)
+    }
+
+    fn on_failed_connection(&self, error: &(dyn StdError + 'static)) -> Error {
+        if self.has_worked.load(Ordering::Relaxed) {
+            *self.failed_at.locked() = Some(self.http.runtime().now());
+        }
+        self.http.request_error(self.authority(), error)
+    }
+
+    fn may_be_starting(&self) -> bool {
+        let now = self.http.runtime().now();
+        let failed_at = *self.failed_at.locked();
+        failed_at.is_some_and(|failed_at| now.since(failed_at) < STARTUP_LIMIT)
     }
 
     /// Switches to the client certificate from an exec plugin, unless it is already in use.
@@ -170,6 +200,9 @@ impl Api {
             StatusCode::UNAUTHORIZED => {
                 Error::permission("the server refuses the token or the certificate of this client")
             }
+            StatusCode::FORBIDDEN if self.may_be_starting() => Error::unavailable(
+                "the server denies this user's request after an outage, and may still be starting",
+            ),
             StatusCode::FORBIDDEN => Error::permission(format!(
                 "this user lacks permissions on leases in the namespace {namespace:?}: it needs the verbs get, list, watch, create, patch and delete"
             )),
