@@ -98,6 +98,41 @@ impl ZookeeperServer {
         self.restart();
     }
 
+    /// Restarts the server with other versions of these nodes, as if it had written them that often.
+    /// The server needs the setting `digest.enabled=false`.
+    pub fn set_versions_of_empty_nodes(&mut self, versions: &[(&str, i32)]) {
+        // A server writes a snapshot when it starts.
+        self.restart();
+        self.process = None;
+        let files = std::fs::read_dir(self.folder.join("data/version-2")).unwrap();
+        let snapshots = files.filter_map(|file| {
+            let path = file.unwrap().path();
+            let zxid = path.file_name()?.to_str()?.strip_prefix("snapshot.")?;
+            Some((u64::from_str_radix(zxid, 16).unwrap(), path))
+        });
+        let (_, newest) = snapshots.max().unwrap();
+
+        let old = std::fs::read(&newest).unwrap();
+        let mut new = old.clone();
+        for (path, version) in versions {
+            // After the path come the data's length, the ACL, two transactions and two times.
+            let is_path = |window: &[u8]| window == path.as_bytes();
+            let start = old.windows(path.len()).position(is_path).unwrap();
+            let offset = start + path.len() + 4 + 8 + 4 * 8;
+            new[offset..offset + 4].copy_from_slice(&version.to_be_bytes());
+        }
+
+        // Each section ends with the checksum of all that precedes it.
+        for end in 0..old.len() - 8 {
+            if old[end..end + 8] == adler32(&old[..end]).to_be_bytes() {
+                let checksum = adler32(&new[..end]);
+                new[end..end + 8].copy_from_slice(&checksum.to_be_bytes());
+            }
+        }
+        std::fs::write(newest, new).unwrap();
+        self.restart();
+    }
+
     fn spawn(&mut self) {
         self.process = None;
         let settings = self.folder.join("settings").display().to_string();
@@ -251,4 +286,14 @@ impl ZookeeperServer {
         .concat());
         reply[16..].to_vec()
     }
+}
+
+fn adler32(bytes: &[u8]) -> u64 {
+    let mut sum = 1;
+    let mut sum_of_sums = 0;
+    for &byte in bytes {
+        sum = (sum + u64::from(byte)) % 65_521;
+        sum_of_sums = (sum_of_sums + sum) % 65_521;
+    }
+    sum_of_sums << 16 | sum
 }

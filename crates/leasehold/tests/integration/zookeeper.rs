@@ -210,3 +210,70 @@ async fn holder_reconnects_first_if_connections_are_limited() {
     newcomer.abort();
     drop(others);
 }
+
+#[tokio::test]
+async fn required_login_is_a_permission_error() {
+    let server =
+        ZookeeperServer::start_with("enforce.auth.enabled=true\nenforce.auth.schemes=digest");
+
+    // The server's reply and the end of its connection may arrive together.
+    for _ in 0..10 {
+        let (kind, message) = open_error(&server.url()).await;
+        assert_eq!(kind, ErrorKind::Permission, "{message}");
+        assert!(message.contains("requires a login"), "{message}");
+    }
+    let with_login = server.url().replace("//", "//app:right@");
+    Client::connect(&with_login).await.unwrap();
+}
+
+#[tokio::test]
+async fn record_above_the_servers_limit_is_named() {
+    let server = ZookeeperServer::start();
+    let client = Client::builder().label("padding".to_owned());
+    let client = client.connect(&server.url()).await.unwrap();
+    let read = |client: &Client| client.rw_lock("a").unwrap().read();
+    let _guard = read(&client).ttl(TTL * 100).acquire().await.unwrap();
+
+    // A long label stands in for thousands of readers. A second write keeps the version even.
+    let record = server.data("/leasehold/a");
+    let record = record.replace("padding", &"x".repeat(600_000));
+    for _ in 0..2 {
+        server.write("/leasehold/a", &record);
+    }
+
+    let error = read(&connect(&server).await)
+        .try_acquire()
+        .await
+        .unwrap_err();
+
+    assert!(error.to_string().contains("jute.maxbuffer"), "{error}");
+}
+
+#[tokio::test]
+async fn lock_whose_version_has_wrapped_has_one_holder() {
+    let mut server = ZookeeperServer::start_with("digest.enabled=false");
+    let client = connect(&server).await;
+    for name in ["wrapped", "wrapping"] {
+        acquire(&client, name).await.release().await.unwrap();
+    }
+    server.set_versions_of_empty_nodes(&[("/leasehold/wrapped", -1), ("/leasehold/wrapping", -3)]);
+
+    for name in ["wrapped", "wrapping"] {
+        // This client remembers the free lock's version, and will write without another read.
+        let late = connect(&server).await;
+        late.inspect(name).await.unwrap();
+        let early = connect(&server).await;
+        let guard = acquire(&early, name).await;
+
+        assert!(
+            late.mutex(name)
+                .unwrap()
+                .try_acquire()
+                .await
+                .unwrap()
+                .is_none()
+        );
+        guard.release().await.unwrap();
+        acquire(&late, name).await.release().await.unwrap();
+    }
+}

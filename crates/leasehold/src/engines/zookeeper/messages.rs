@@ -21,9 +21,15 @@ pub(super) mod code {
     pub const BAD_VERSION: i32 = -103;
     pub const NODE_EXISTS: i32 = -110;
     pub const AUTH_FAILED: i32 = -115;
+    /// The server demands a login that the session lacks, and closes the connection.
+    pub const LOGIN_REQUIRED: i32 = -124;
     pub const QUOTA: i32 = -125;
     pub const THROTTLED: i32 = -127;
 }
+
+/// The expected version of a write or a delete that has no condition. A node's own version reaches
+/// this value too, after 2^32 writes.
+pub(super) const ANY_VERSION: i32 = -1;
 
 /// A builder for an outgoing message.
 #[derive(Clone, Debug, Default)]

@@ -19,6 +19,7 @@
 mod messages;
 mod opener;
 mod session;
+mod versions;
 
 use crate::engine::changes::NextChange;
 use crate::engine::{Context, Engine};
@@ -37,7 +38,7 @@ use async_trait::async_trait;
 use futures_util::future::{join, join_all, try_join_all};
 use leasehold_core::table::Tokens;
 use leasehold_core::{Instant, ResourceName};
-use messages::{Message, Reader, Stat, code, opcode};
+use messages::{ANY_VERSION, Message, Reader, Stat, code, opcode};
 use opener::{Connection, ZookeeperOpener};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use session::{ZooKeeperError, to_error};
@@ -144,6 +145,8 @@ struct CachedVersion {
     write: u64,
     /// The node's write count, which the server compares.
     node_version: i32,
+    /// True if the node can be claimed without another read.
+    is_claimable: bool,
     cached_at: Instant,
 }
 
@@ -168,6 +171,28 @@ fn write_number(stat: &Stat) -> u64 {
     stat.mzxid.cast_unsigned().saturating_mul(TOKENS_PER_WRITE)
 }
 
+/// The default of the server's `jute.maxbuffer`.
+const DEFAULT_MAX_REQUEST_SIZE: usize = 1_048_575;
+
+/// An upper bound on the bytes of a write besides its path and data, and on those of its request.
+const FRAMING_SIZE: usize = 40;
+
+/// A server closes the connection at a request that exceeds its limit, and gives no reason.
+fn write_error(error: ZooKeeperError, writes: &[(String, String, i32)]) -> Error {
+    let sizes = writes
+        .iter()
+        .map(|(path, data, _)| FRAMING_SIZE + path.len() + data.len());
+    let size: usize = sizes.sum();
+    if error != ZooKeeperError::ConnectionLost || size <= DEFAULT_MAX_REQUEST_SIZE {
+        return to_error(error);
+    }
+
+    Error::unavailable(format!(
+        "the server dropped a write of about {size} bytes, and by default accepts {DEFAULT_MAX_REQUEST_SIZE}: give this lock fewer holders, or raise jute.maxbuffer on all servers"
+    ))
+    .with_unknown_outcome()
+}
+
 fn leader_time(millis: i64) -> Instant {
     Instant::from_nanos(millis.cast_unsigned().saturating_mul(1_000_000))
 }
@@ -182,10 +207,11 @@ impl Zookeeper {
         cached.filter(|cached| self.runtime.now().since(cached.cached_at) < MAX_CACHE_AGE)
     }
 
-    fn cache_version(&self, name: &ResourceName, stat: &Stat) -> u64 {
+    fn cache_version(&self, name: &ResourceName, text: &str, stat: &Stat) -> u64 {
         let version = CachedVersion {
             write: write_number(stat),
             node_version: stat.version,
+            is_claimable: versions::is_claimable(stat.version, text),
             cached_at: self.runtime.now(),
         };
 
@@ -204,7 +230,7 @@ impl Zookeeper {
         connection: &Connection,
     ) -> Stored {
         let age = connection.clock.age(&stat, &self.runtime);
-        let version = self.cache_version(name, &stat);
+        let version = self.cache_version(name, &text, &stat);
         let now = leases::now(&self.runtime);
         let stored = Stored {
             version,
@@ -258,11 +284,6 @@ impl Zookeeper {
     }
 
     /// Writes a node if it still has `version`, together with the notifications.
-    ///
-    /// The node version is kept odd while the lock is free, and even while it is in use; a new node
-    /// has version 0 and is in use. A claim of a free lock expects an odd version. So however late
-    /// it arrives, it never replaces a holder, even if the node was deleted and created again
-    /// meanwhile.
     async fn put(
         &self,
         name: &ResourceName,
@@ -272,26 +293,17 @@ impl Zookeeper {
         let connection = self.link.session().await?;
         let sent_at = leases::now(&self.runtime);
 
-        // Each write is a path, its data and the expected version. Only inboxes have -1, for any.
+        // Each write is a path, its data and the expected version.
         let inboxes = Notification::group_by_client(change.notifications).into_iter();
         let mut writes: Vec<_> = inboxes
-            .map(|(client, text)| (opener::inbox_path(&self.root, client), text, -1))
+            .map(|(client, text)| (opener::inbox_path(&self.root, client), text, ANY_VERSION))
             .collect();
 
+        let path = self.path(name.as_str());
         let text = self.leases.add_stamps(name, change.text);
-        let record = (self.path(name.as_str()), text.clone(), version);
-
-        // Each write adds 1 to the version, so it takes two to keep the version of a lock in use
-        // even.
-        let write_twice = version % 2 == 0 && !change.text.is_empty();
-        if write_twice {
-            writes.push(record.clone());
+        for expected in versions::of_writes(version, change.text.is_empty()) {
+            writes.push((path.clone(), text.clone(), expected));
         }
-        writes.push((
-            record.0,
-            record.1,
-            version.wrapping_add(i32::from(write_twice)),
-        ));
 
         let stat = loop {
             let result = match &writes[..] {
@@ -307,18 +319,20 @@ impl Zookeeper {
                 Ok(stat) => break stat,
                 // An inbox is missing, so its client has no session. Retry without that
                 // notification: the client repeats its requests when it reconnects.
-                Err((index, ZooKeeperError::Rejected(code::NO_NODE))) if writes[index].2 == -1 => {
+                Err((index, ZooKeeperError::Rejected(code::NO_NODE)))
+                    if writes[index].0 != path =>
+                {
                     drop(writes.remove(index))
                 }
                 Err((_, ZooKeeperError::Rejected(code::BAD_VERSION | code::NO_NODE))) => {
                     return self.load(name).await.map(Write::Conflict);
                 }
-                Err((_, error)) => return Err(to_error(error)),
+                Err((_, error)) => return Err(write_error(error, &writes)),
             }
         };
 
         connection.clock.set(&stat, &self.runtime);
-        let write = self.cache_version(name, &stat);
+        let write = self.cache_version(name, change.text, &stat);
         self.leases
             .on_write(name, &text, write, change.time_base.unwrap_or(sent_at));
         Ok(Write::Done(write))
@@ -347,15 +361,11 @@ impl RecordStore for Zookeeper {
             return self.load(name).await.map(Write::Conflict);
         }
 
-        // An odd version means that the lock was free, so it can be claimed without a read.
-        if let Some(CachedVersion {
-            node_version: count,
-            ..
-        }) = self
+        if let Some(cached) = self
             .cached_version(name)
-            .filter(|cached| cached.node_version % 2 == 1)
+            .filter(|cached| cached.is_claimable)
         {
-            return self.put(name, count, change).await;
+            return self.put(name, cached.node_version, change).await;
         }
 
         let connection = self.link.session().await?;
@@ -368,7 +378,7 @@ impl RecordStore for Zookeeper {
         match created {
             Ok(stat) => {
                 connection.clock.set(&stat, &self.runtime);
-                let write = self.cache_version(name, &stat);
+                let write = self.cache_version(name, text, &stat);
                 self.leases.on_write(name, text, write, sent_at);
                 return Ok(Write::Done(write));
             }
@@ -377,7 +387,9 @@ impl RecordStore for Zookeeper {
         }
 
         match node {
-            Ok((_, stat)) if stat.version % 2 == 1 => self.put(name, stat.version, change).await,
+            Ok((old_text, stat)) if versions::is_claimable(stat.version, &old_text) => {
+                self.put(name, stat.version, change).await
+            }
             node => self
                 .on_read(name, node, &connection)
                 .await
@@ -480,6 +492,11 @@ impl RecordStore for Zookeeper {
             let Some(cached) = cached.filter(|cached| cached.write == version) else {
                 return Ok(());
             };
+
+            // This delete would have no condition, and so could remove a new holder.
+            if cached.node_version == ANY_VERSION {
+                return Ok(());
+            }
 
             let request = Message::default()
                 .bytes(self.path(name))

@@ -259,8 +259,15 @@ impl ZookeeperOpener {
         };
 
         let mut io_task = Box::pin(io_task);
-        let prepared = drive(self.prepare(session.clone()), &mut io_task).await;
-        let prepared = prepared.ok_or_else(|| Error::unavailable("the connection was lost"))?;
+        let mut preparing = pin!(self.prepare(session.clone()));
+        let prepared = match drive(&mut preparing, &mut io_task).await {
+            Some(prepared) => prepared,
+            // A server may send its reason just before it closes the connection.
+            None => match preparing.await {
+                Err(rejection @ ZooKeeperError::Rejected(_)) => Err(rejection),
+                _ => return Err(Error::unavailable("the connection was lost")),
+            },
+        };
         let connection = prepared.map_err(|failure| to_error(failure).with_server(host))?;
 
         let claims = self.claims.clone();

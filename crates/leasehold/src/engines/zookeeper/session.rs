@@ -366,6 +366,9 @@ pub(super) fn to_error(failure: ZooKeeperError) -> Error {
         ZooKeeperError::Rejected(code::AUTH_FAILED) => {
             Error::permission("the server refuses this user or password")
         }
+        ZooKeeperError::Rejected(code::LOGIN_REQUIRED) => Error::permission(
+            "the server requires a login: put a digest user and password into the URL, since SASL is not supported",
+        ),
         ZooKeeperError::Rejected(code::QUOTA) => {
             Error::unavailable("the quota of the node leasehold is used up")
         }
