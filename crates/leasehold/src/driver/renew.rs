@@ -5,9 +5,6 @@ use super::hold::ActiveHold;
 use crate::engine::{Operation, Request};
 use crate::error::Error;
 use leasehold_core::{HoldPolicy, LeaseTerms, PermitRequest, RenewReply};
-use std::time::Duration;
-
-const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Driver {
     /// Returns the permit request of a renewal that keeps all permits. On an engine without
@@ -32,7 +29,7 @@ impl Driver {
     pub(crate) async fn renew(&self, request: Request) -> Result<RenewReply, Error> {
         let resource = request.resource.clone();
         self.wake().await?;
-        let reply = self.call(RENEW_TIMEOUT, |deadline| {
+        let reply = self.call(self.engine.by_claim_timeout(), |deadline| {
             self.replies.renew(
                 &*self.engine,
                 Request {

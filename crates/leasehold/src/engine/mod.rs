@@ -208,6 +208,13 @@ pub trait Engine: Send + Sync + fmt::Debug {
         None
     }
 
+    /// The timeout of a renewal or a release that no claim's state machine repeats, such as an
+    /// operator's.
+    #[doc(hidden)]
+    fn by_claim_timeout(&self) -> Duration {
+        BY_CLAIM_TIMEOUT
+    }
+
     /// True if locks can move to another store, which does not know their cooldowns.
     #[doc(hidden)]
     fn can_switch_stores(&self) -> bool {
@@ -255,6 +262,9 @@ pub(crate) fn cannot_arbitrate(engine: &'static str) -> EngineFuture<AccessReply
         Error::config(message).with_engine(engine)
     )))
 }
+
+/// The default of [`Engine::by_claim_timeout`].
+pub(crate) const BY_CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The features and limits of an engine.
 ///

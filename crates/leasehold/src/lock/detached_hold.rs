@@ -27,8 +27,6 @@ pub struct DetachedHold {
     claim: ClaimId,
 }
 
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
-
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -257,7 +255,9 @@ impl DetachedHold {
                 Ok(())
             };
             // The timeout of this call only has to exceed the sleep.
-            let _ = driver.call(delay + RELEASE_TIMEOUT, sleep).await;
+            let _ = driver
+                .call(delay + driver.engine().by_claim_timeout(), sleep)
+                .await;
         }
     }
 
@@ -303,7 +303,7 @@ impl DetachedHold {
         );
 
         driver.wake().await?;
-        let reply = driver.call(RELEASE_TIMEOUT, |deadline| {
+        let reply = driver.call(driver.engine().by_claim_timeout(), |deadline| {
             driver.replies().release(
                 &**driver.engine(),
                 Request {

@@ -554,3 +554,58 @@ async fn frozen_server_loses_hold_in_time_and_recovers() {
     let server = MinioServer::start();
     scenarios::freeze(&server.url(), |signal| server.signal(signal)).await;
 }
+
+/// Makes the object with this name unreadable, as a lifecycle rule does.
+fn archive(bucket: &FakeBucket, name: &'static str, status: &'static str, code: &'static str) {
+    bucket.set_quirk(move |contents, request| {
+        if request.method == "GET" && request.path.ends_with(name) {
+            return (status.into(), format!("<Error><Code>{code}</Code></Error>"));
+        }
+        contents.execute(request)
+    });
+}
+
+#[tokio::test]
+async fn archived_object_is_a_config_error_for_its_lock_alone() {
+    for (status, code) in [("409 -", "BlobArchived"), ("403 -", "InvalidObjectState")] {
+        let bucket = FakeBucket::start();
+        let old = Client::connect(&bucket.url()).await.unwrap();
+        acquire(&old, "old").await.detach().await.unwrap();
+        archive(&bucket, "/old", status, code);
+        let client = Client::connect(&bucket.url()).await.unwrap();
+
+        let error = client.mutex("old").unwrap().acquire().await.unwrap_err();
+
+        assert_eq!(error.kind(), ErrorKind::Config);
+        assert!(error.to_string().contains("lifecycle rules"), "{error}");
+        let _guard = acquire(&client, "new").await;
+        assert_eq!(client.list().await.unwrap().len(), 1);
+
+        archive(&bucket, "/.checked", status, code);
+        let (kind, message) = open_error(&bucket.url()).await;
+        assert_eq!(kind, ErrorKind::Config);
+        assert!(message.contains(".checked"), "{message}");
+    }
+}
+
+#[tokio::test]
+async fn renewal_and_release_by_claim_outlast_write_rate_limit() {
+    let bucket = FakeBucket::start();
+    let client = Client::connect(&bucket.url()).await.unwrap();
+    let claim = acquire(&client, "a").await.detach().await.unwrap().claim;
+    let hold = client.detached_hold("a", claim).unwrap();
+
+    // Each write waits after a 429, then meets a conflict, and waits after another 429.
+    let mut responses = [Some(429), Some(412), Some(429), None].into_iter().cycle();
+    bucket.set_quirk(move |contents, request| {
+        let is_write = request.method == "PUT" && request.path.ends_with("/a");
+        if is_write && let Some(code) = responses.next().flatten() {
+            return status(code);
+        }
+        contents.execute(request)
+    });
+
+    assert!(hold.renew(Duration::from_secs(60)).await.unwrap().is_some());
+    hold.release().await.unwrap();
+    assert!(client.inspect("a").await.unwrap().holders.is_empty());
+}

@@ -227,7 +227,8 @@ impl Objects {
         }
     }
 
-    /// Reads a listed object. Returns `None` if it has been deleted since, or is not a lock.
+    /// Reads a listed object. Returns `None` if it has been deleted since, is archived, or is not
+    /// a lock.
     async fn load_listed(&self, path: &Path) -> Result<Option<(String, Stored)>, Error> {
         let result = match self
             .bucket
@@ -236,10 +237,10 @@ impl Objects {
             .await
         {
             Err(StoreError::NotFound { .. }) => return Ok(None),
-            result => result.map_err(to_error)?,
+            result => result.map_err(to_error),
         };
 
-        let object = match read_object(result).await {
+        let object = match async { read_object(result?).await }.await {
             Err(error) if error.kind() == ErrorKind::Config => return Ok(None),
             object => object?,
         };
@@ -349,6 +350,8 @@ impl RecordStore for Objects {
             keeps_free_locks: true,
             one_token_order: false,
             max_heartbeat_interval: Duration::from_secs(10),
+            // Each write that meets another one within a second may have to wait for a second.
+            by_claim_timeout: Duration::from_secs(10),
             // Polls start fast, to notice the end of a short hold, and slow down, since each costs money.
             polling: Polling {
                 base: Duration::from_millis(100),

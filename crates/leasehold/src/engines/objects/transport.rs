@@ -81,6 +81,7 @@ impl Transport {
             .authority()
             .map(ToString::to_string)
             .unwrap_or_default();
+        let path = request.uri().path().to_owned();
         let has_body = request.method() != Method::GET;
 
         // The request is already signed. Note now whether the renewal of its credentials had
@@ -122,11 +123,26 @@ impl Transport {
             return Err(Error::permission(format!("{host} {message}")));
         }
 
+        if is_archived(&text) {
+            return Err(Error::config(format!(
+                "the object {path} on {host} is archived, and cannot be read: exclude the folder leasehold from the lifecycle rules, and restore the object"
+            )));
+        }
+
         match status_error(status, &text) {
             Some(error) => Err(error.with_server(&host)),
             None => Ok(HttpResponse::from_parts(parts, body.into())),
         }
     }
+}
+
+/// The codes that begin with `Blob` are Azure's, and the last is S3's.
+fn is_archived(body: &str) -> bool {
+    let code = xml_text(body, "Code");
+    matches!(
+        code,
+        Some("BlobArchived" | "BlobBeingRehydrated" | "InvalidObjectState")
+    )
 }
 
 fn has_expired(body: &str) -> bool {

@@ -203,6 +203,10 @@ impl Engine for RecordEngine {
         true
     }
 
+    fn by_claim_timeout(&self) -> Duration {
+        self.shared.locks.properties.by_claim_timeout
+    }
+
     fn wake(&self) -> Option<EngineFuture<()>> {
         let attempt = self.shared.locks.claims.activity.wake()?;
         let name = self.shared.locks.properties.name;

@@ -1,6 +1,7 @@
 //! The fixed properties of a kind of store, which select the engine's paths.
 
 use super::QueueLimit;
+use crate::engine::BY_CLAIM_TIMEOUT;
 use leasehold_core::HoldPolicy;
 use std::time::Duration;
 
@@ -57,6 +58,9 @@ pub(crate) struct StoreProperties {
     /// See [`crate::engine::Capabilities::max_heartbeat_interval`].
     pub(crate) max_heartbeat_interval: Duration,
 
+    /// See [`Engine::by_claim_timeout`](crate::engine::Engine::by_claim_timeout).
+    pub(crate) by_claim_timeout: Duration,
+
     /// How often waiters poll for their grants, if the store does not notify them.
     pub(crate) polling: Polling,
 
@@ -85,6 +89,7 @@ impl StoreProperties {
             has_foreign_queue: false,
             keeps_free_locks: false,
             max_heartbeat_interval: HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL,
+            by_claim_timeout: BY_CLAIM_TIMEOUT,
             polling: Polling {
                 base: Duration::from_millis(10),
                 max: Duration::from_millis(500),
