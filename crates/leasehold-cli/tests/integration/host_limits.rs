@@ -287,3 +287,33 @@ fn owners_under(directory: &Path) -> Vec<(String, u32)> {
     });
     owners.collect()
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn limit_on_processes_is_a_plain_error() {
+    use std::os::unix::fs::PermissionsExt;
+    use std::os::unix::process::CommandExt;
+
+    if !rustix::process::geteuid().is_root() {
+        return skip::because("only root can become a user without processes");
+    }
+    let dir = TestDir::new();
+    fs::set_permissions(dir.path(""), fs::Permissions::from_mode(0o777)).unwrap();
+    let binary = dir.path("leasehold");
+    fs::copy(env!("CARGO_BIN_EXE_leasehold"), &binary).unwrap();
+    let user = 50_000 + std::process::id() % 10_000;
+    let run_with = |limit: u32| {
+        let script = format!("ulimit -u {limit}; exec ./leasehold run a{limit} --wait 0s -- true");
+        let mut command = dir.command("bash", &["-c", &script]);
+        command.uid(user).gid(user).output().unwrap()
+    };
+
+    for limit in 1..8 {
+        let output = run_with(limit);
+
+        assert!(!err(&output).contains("panicked"), "{limit}: {output:?}");
+        assert!(code(&output) == 0 || !err(&output).is_empty(), "{output:?}");
+    }
+    let output = run_with(50);
+    assert_eq!(code(&output), 0, "{output:?}");
+}

@@ -45,7 +45,7 @@ use leasehold_core::Instant;
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread, ThreadId};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -112,21 +112,28 @@ impl Runtime {
         }
 
         Runtime::check_files()?;
-        let runtime = Builder::new_current_thread().enable_all().build()?;
-        let stopped = Arc::new(Notify::new());
-        let driver = DriverThread::Real {
-            runtime: runtime.handle().clone(),
-            stop: Arc::clone(&stopped),
-        };
-
-        let builder = thread::Builder::new().name(name.into());
+        let stop = Arc::new(Notify::new());
+        let stopped = Arc::clone(&stop);
         let driver_lookups = lookups.clone();
-        let join_handle = builder.spawn(move || {
+        let (sender, started) = mpsc::sync_channel(1);
+
+        // The thread builds its own runtime. If it could not start, the caller would have to drop
+        // that, which panics in async code.
+        let run = move || {
             driver_lookups.assign_to_thread();
-            runtime.block_on(stopped.notified());
-        })?;
+            match Builder::new_current_thread().enable_all().build() {
+                Ok(runtime) => {
+                    let _ = sender.send(Ok(runtime.handle().clone()));
+                    runtime.block_on(stopped.notified());
+                }
+                Err(error) => drop(sender.send(Err(error))),
+            }
+        };
+        let join_handle = thread::Builder::new().name(name.into()).spawn(run)?;
+        let runtime = started.recv().map_err(io::Error::other)??;
+
         Ok(Runtime {
-            driver,
+            driver: DriverThread::Real { runtime, stop },
             driver_thread_id: join_handle.thread().id(),
             lookups,
         })

@@ -129,7 +129,7 @@ impl App {
         }
 
         let mut screen = Screen::enter().map_err(os_fault)?;
-        read_keys(sender);
+        read_keys(sender).map_err(os_fault)?;
 
         loop {
             self.draw(&mut screen).map_err(terminal_gone)?;
@@ -217,8 +217,8 @@ fn terminal_gone(error: io::Error) -> Fault {
 }
 
 /// Forwards terminal input as events, on a thread that runs until the process exits.
-fn read_keys(sender: Sender<Event>) {
-    thread::spawn(move || {
+fn read_keys(sender: Sender<Event>) -> io::Result<()> {
+    thread::Builder::new().spawn(move || {
         loop {
             let (event, is_last) = match event::read() {
                 Ok(event) => (Event::Input(event), false),
@@ -228,7 +228,8 @@ fn read_keys(sender: Sender<Event>) {
                 return;
             }
         }
-    });
+    })?;
+    Ok(())
 }
 
 /// Forwards signals as events, on a thread that runs until the process exits.

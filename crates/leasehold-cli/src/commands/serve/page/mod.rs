@@ -290,8 +290,12 @@ impl ServerState {
         let (sender, report) = oneshot::channel();
         // The checks block. They get a thread of their own, since the runtime's shutdown would wait
         // for a task of `spawn_blocking`.
-        thread::spawn(move || sender.send(checkup::run_checks(&store, true)));
-        let (mut findings, error) = match report.await {
+        let check = move || sender.send(checkup::run_checks(&store, true));
+        let report = match thread::Builder::new().spawn(check) {
+            Ok(_) => report.await.map_err(std::io::Error::other),
+            Err(error) => Err(error),
+        };
+        let (mut findings, error) = match report {
             Ok(Ok(findings)) => (findings, None),
             Ok(Err(fault)) => (Vec::new(), Some(fault.message)),
             Err(error) => (Vec::new(), Some(error.to_string())),
