@@ -35,6 +35,7 @@ pub enum Tool {
     Chromium,
     Curl,
     Faketime,
+    Jq,
     Lua,
     Nginx,
     Openssl,

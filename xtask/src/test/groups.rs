@@ -334,7 +334,7 @@ pub fn all(root: &Path, long: bool, builds: bool) -> io::Result<Vec<Group>> {
     groups.push(Group::new(
         "docs",
         Kind::Docs,
-        Needs::for_some_tests(&[Tool::Redis]),
+        Needs::for_some_tests(&[Tool::Redis, Tool::Jq]),
     ));
     let installers = if long {
         Needs::for_all_tests(&[Tool::PythonPackages, Tool::Node, Tool::Go])

@@ -288,6 +288,7 @@ pub fn recipe(tool: Tool) -> Recipe {
         ),
         Tool::Curl => apt("curl", "command -v curl", &["curl"]),
         Tool::Faketime => apt("faketime", "command -v faketime", &["faketime"]),
+        Tool::Jq => apt("jq", "command -v jq", &["jq"]),
         Tool::Lua => apt("Lua 5.4", "command -v lua5.4", &["lua5.4"]),
         Tool::Nginx => apt("nginx", "command -v nginx", &["nginx"]),
         Tool::Openssl => apt("OpenSSL", "command -v openssl", &["openssl"]),

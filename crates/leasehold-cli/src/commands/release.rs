@@ -1,6 +1,7 @@
 //! `leasehold release`: releases a lock by its claim id, or revokes it.
 
 use crate::args::{Release, parse_claim};
+use crate::monitor::glob_match;
 use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
 use crate::output::released::{NOT_HELD_REASON, release_label, release_text};
@@ -12,6 +13,10 @@ use leasehold::diagnose::text::format_duration;
 use leasehold::{ClaimState, Client, Released};
 use serde::Serialize;
 use std::time::Duration;
+use tokio::time::timeout;
+
+/// The listing only adds a hint, so it must not take long.
+const PATTERN_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Serialize)]
 struct ReleaseOutput<'a> {
@@ -67,14 +72,21 @@ fn release_claim(args: &Release, claim_id: &str) -> Result<Code, Fault> {
 fn force_release(args: &Release) -> Result<Code, Fault> {
     let name = &args.name;
     let now = args.now;
-    let (revoked, detached_for) = with_client(&args.store.to_options(), async |client| {
+    let (revoked, detached_for, matches) = with_client(&args.store.to_options(), async |client| {
         // After the revocation, the store no longer shows that a hold was detached.
         let detached_for = if now || args.store.quiet {
             None
         } else {
             detached_lease(client, name).await
         };
-        Ok((revoke(client, name, now).await?, detached_for))
+        let revoked = revoke(client, name, now).await?;
+
+        let matches = if revoked.holds == 0 && !args.store.quiet {
+            count_held_matches(client, name).await
+        } else {
+            0
+        };
+        Ok((revoked, detached_for, matches))
     })?;
 
     if args.json {
@@ -109,7 +121,28 @@ fn force_release(args: &Release) -> Result<Code, Fault> {
             format_duration(left)
         ));
     }
+
+    if matches > 0 {
+        print_message(format_args!(
+            "{} is taken as one name, so nothing was released; as a pattern of `leasehold list`, it matches held locks ({matches}): release each by its name",
+            printable(name)
+        ));
+    }
     Ok(exit::OK)
+}
+
+/// Counts the held locks that `name` would match as a pattern. An error counts as none.
+async fn count_held_matches(client: &Client, name: &str) -> usize {
+    if !name.contains(['*', '?']) {
+        return 0;
+    }
+    let Ok(Ok(locks)) = timeout(PATTERN_TIMEOUT, client.list()).await else {
+        return 0;
+    };
+
+    let held = locks.iter().filter(|lock| !lock.holders.is_empty());
+    held.filter(|lock| glob_match(name, lock.resource.as_str()))
+        .count()
 }
 
 /// Returns the longest remaining lease of the lock's detached holds. Such a hold may have no

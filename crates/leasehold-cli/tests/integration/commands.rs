@@ -445,3 +445,24 @@ fn release_says_if_it_has_only_revoked_a_claim() {
         assert_eq!(agent.is_free(name), !is_revoked);
     }
 }
+
+#[test]
+fn force_release_says_that_a_name_is_no_pattern() {
+    let dir = TestDir::new();
+    for name in ["job:1", "job:2", "other", "what?"] {
+        assert_eq!(code(&dir.output(&["acquire", name, "--ttl", "10m"])), 0);
+    }
+    let release = |name| dir.output(&["release", name, "--force", "--now"]);
+
+    let pattern = release("job:*");
+
+    assert_eq!((code(&pattern), &*out(&pattern)), (0, "nobody holds it\n"));
+    assert!(
+        err(&pattern).contains("matches held locks (2)"),
+        "{pattern:?}"
+    );
+    assert_eq!(dir.inspect("job:1")["holders"].as_array().unwrap().len(), 1);
+    for name in ["none:*", "what?", "job"] {
+        assert_eq!(err(&release(name)), "", "{name}");
+    }
+}
