@@ -28,7 +28,12 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     let argv: Vec<OsString> = std::env::args_os().collect();
+    let code = run(&argv);
+    stderr::flush_before_exit();
+    code
+}
 
+fn run(argv: &[OsString]) -> ExitCode {
     // clap does not know the hidden subcommands, so they are handled first.
     if argv.get(1).is_some_and(|arg| arg == keeper::SUBCOMMAND) {
         return keeper::main(&argv[2..]);
@@ -46,13 +51,13 @@ fn main() -> ExitCode {
     {
         return stress::sale::buyer::main(&argv[2..]);
     }
-    if let Some(code) = commands::verify::run_hidden(&argv) {
+    if let Some(code) = commands::verify::run_hidden(argv) {
         return code;
     }
 
-    match args::Cli::try_parse_from(&argv) {
+    match args::Cli::try_parse_from(argv) {
         Ok(cli) => {
-            for warning in args::names::name_warnings(&cli.command, &argv) {
+            for warning in args::names::name_warnings(&cli.command, argv) {
                 stderr::print_message(format_args!("warning: {warning}"));
             }
 
@@ -64,7 +69,7 @@ fn main() -> ExitCode {
             exit::OK.into()
         }
         Err(error) => {
-            match hints::usage_hint(&argv, &error) {
+            match hints::usage_hint(argv, &error) {
                 Some(hint) => stderr::print_message(hint),
                 None => drop(error.print()),
             }

@@ -94,6 +94,8 @@ impl Code {
     /// Exits this process. After Ctrl-C it dies of SIGINT, since a shell would continue its loop or
     /// script after a normal exit.
     pub fn exit(self) -> ExitCode {
+        super::stderr::flush_before_exit();
+
         if self.is_interrupt {
             signals::die_of_interrupt(self.interrupts_job);
         }

@@ -4,6 +4,7 @@ pub mod exit;
 pub mod fault;
 pub mod file;
 pub mod invisible;
+mod log_writer;
 pub mod metrics;
 pub mod released;
 pub mod stderr;

@@ -1,11 +1,14 @@
 //! Messages to the user: one line each, on stderr, and one more for statements to be pasted.
 
-use std::io::Write;
+use super::log_writer;
 
-/// Prints one line, and any statements for an administrator on a second. Ignores write errors.
+pub use log_writer::flush_before_exit;
+
+/// Prints one line, and any statements for an administrator on a second. Ignores write errors,
+/// and waits only briefly for a log that is not read.
 pub fn print_message(text: impl std::fmt::Display) {
     let line = format!("leasehold: {}\n", join_lines(&text.to_string()));
-    let _ = std::io::stderr().write_all(line.as_bytes());
+    log_writer::write(line);
 }
 
 /// Joins the lines of a message, but not the statements that an error of the library ends with.

@@ -68,6 +68,7 @@ mod signals;
 mod slow_list;
 #[cfg(all(target_os = "linux", target_env = "gnu", feature = "_servers"))]
 mod slow_lookups;
+mod stalled_log;
 #[cfg(feature = "_servers")]
 mod stores;
 mod support;

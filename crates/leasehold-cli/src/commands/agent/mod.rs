@@ -33,7 +33,7 @@ use crate::os::listener::{self, AgentListener};
 use crate::os::service::{self, StandardStreams};
 use crate::output::exit::{self, Code};
 use crate::output::fault::{Fault, os_fault};
-use crate::output::stderr::print_message;
+use crate::output::stderr::{flush_before_exit, print_message};
 use crate::store::Store;
 use crate::store::client::block_on;
 use server::AgentServer;
@@ -156,6 +156,7 @@ fn exit_without_cleanup(code: Code) -> ! {
     print_message(
         "warning: the store has not confirmed all releases, so some locks stay until they expire",
     );
+    flush_before_exit();
     std::process::exit(code.into())
 }
 

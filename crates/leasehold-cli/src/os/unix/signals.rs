@@ -116,6 +116,17 @@ pub fn block_all() -> io::Result<()> {
     Ok(SigSet::all().thread_block()?)
 }
 
+/// Calls `work` while all signals are blocked. A thread that it starts inherits that.
+///
+/// # Errors
+/// Errors of the operating system.
+pub fn with_all_blocked<T>(work: impl FnOnce() -> T) -> io::Result<T> {
+    let previous = SigSet::all().thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+    let output = work();
+    previous.thread_set_mask()?;
+    Ok(output)
+}
+
 /// Returns the set of these signals, except for real-time signals, which have no names.
 pub fn to_sigset(signals: impl IntoIterator<Item = i32>) -> SigSet {
     signals

@@ -80,6 +80,14 @@ pub fn block_all() -> io::Result<()> {
     block(&FORWARDED).map(drop)
 }
 
+/// Calls `work`. On Windows, threads have no signal masks.
+///
+/// # Errors
+/// Never fails on Windows.
+pub fn with_all_blocked<T>(work: impl FnOnce() -> T) -> io::Result<T> {
+    Ok(work())
+}
+
 /// The console event handler. The system calls it on a new thread.
 extern "system" fn record_signal(event: u32) -> BOOL {
     let signal = match event {

@@ -1,0 +1,110 @@
+//! Writes lines to stderr on a thread of its own, so that no lock waits for the reader of a log.
+//!
+//! A write blocks once that reader stops reading. Stderr cannot be made non-blocking, because the
+//! user's command shares it. A caller normally waits for its line, which keeps the messages in
+//! order with the command's output, but it waits only briefly.
+
+use crate::os::signals;
+use std::collections::VecDeque;
+use std::io::{self, Write};
+use std::sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// How long a caller waits for its line. After one timeout, none waits until the log has caught up.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// How long the exit of the process waits for the remaining lines.
+const EXIT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Further lines are only counted, since an agent may run for months beside a stalled log.
+const MAX_PENDING_LINES: usize = 10_000;
+
+static QUEUE: Mutex<Queue> = Mutex::new(Queue {
+    lines: VecDeque::new(),
+    dropped_lines: 0,
+    has_thread: false,
+    is_stalled: false,
+});
+
+/// Notified when a line is added, and when the last one has been written.
+static CHANGED: Condvar = Condvar::new();
+
+struct Queue {
+    /// The first line stays here while it is being written.
+    lines: VecDeque<String>,
+    dropped_lines: usize,
+    has_thread: bool,
+    is_stalled: bool,
+}
+
+/// Writes `line` after all earlier ones. Ignores write errors.
+pub(super) fn write(line: String) {
+    let mut queue = lock_queue();
+    if !queue.has_thread {
+        queue.has_thread = start_thread().is_ok();
+    }
+
+    // At a limit on threads, this line may be the one that explains the shortage.
+    if !queue.has_thread {
+        let _ = io::stderr().write_all(line.as_bytes());
+        return;
+    }
+
+    if queue.lines.len() >= MAX_PENDING_LINES {
+        queue.dropped_lines += 1;
+        return;
+    }
+    queue.lines.push_back(line);
+    CHANGED.notify_all();
+
+    if !queue.is_stalled {
+        let mut queue = wait_until_written(queue, WRITE_TIMEOUT);
+        queue.is_stalled = !queue.lines.is_empty();
+    }
+}
+
+/// Gives the remaining lines a last chance before the process exits. Repeated calls share one timeout.
+pub fn flush_before_exit() {
+    static DEADLINE: OnceLock<Instant> = OnceLock::new();
+    let deadline = DEADLINE.get_or_init(|| Instant::now() + EXIT_TIMEOUT);
+
+    let timeout = deadline.saturating_duration_since(Instant::now());
+    drop(wait_until_written(lock_queue(), timeout));
+}
+
+fn lock_queue() -> MutexGuard<'static, Queue> {
+    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn wait_until_written(queue: MutexGuard<'_, Queue>, timeout: Duration) -> MutexGuard<'_, Queue> {
+    let waited = CHANGED.wait_timeout_while(queue, timeout, |queue| !queue.lines.is_empty());
+    waited.unwrap_or_else(PoisonError::into_inner).0
+}
+
+fn start_thread() -> io::Result<()> {
+    // A signal that the process reads from a file must be blocked in each of its threads.
+    let builder = thread::Builder::new().name("leasehold-log".into());
+    signals::with_all_blocked(|| builder.spawn(write_lines))?.map(drop)
+}
+
+fn write_lines() {
+    loop {
+        let queue = CHANGED.wait_while(lock_queue(), |queue| queue.lines.is_empty());
+        let line = queue.unwrap_or_else(PoisonError::into_inner).lines[0].clone();
+        let _ = io::stderr().write_all(line.as_bytes());
+
+        let mut queue = lock_queue();
+        queue.lines.pop_front();
+        if queue.dropped_lines > 0 {
+            let count = std::mem::take(&mut queue.dropped_lines);
+            let note = format!("leasehold: dropped {count} messages, since the log was not read\n");
+            queue.lines.push_back(note);
+        }
+
+        if queue.lines.is_empty() {
+            queue.is_stalled = false;
+            CHANGED.notify_all();
+        }
+    }
+}
