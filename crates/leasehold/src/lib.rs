@@ -126,7 +126,7 @@ pub use leasehold_core::{
 };
 pub use lock::detached_hold::DetachedHold;
 pub use lock::guard::{Detached, Guard, TransactionCheck};
-pub use lock::kinds::{Election, GuardSet, LeaderChanges, Lock, LockSet, Mutex, RwLock};
+pub use lock::kinds::{Election, GuardSet, LeaderChanges, Lock, LockPool, LockSet, Mutex, RwLock};
 #[doc(hidden)]
 pub use lock::notice::{Notice, StoreSnapshot};
 pub use lock::session::Owner;

@@ -23,8 +23,10 @@
 //! ```
 
 mod kinds;
+mod pool;
 
 pub use kinds::{Election, GuardSet, LeaderChanges, LockSet, RwLock};
+pub use pool::LockPool;
 
 #[doc(hidden)]
 pub use DetachedHold as Claimed;
@@ -141,6 +143,20 @@ impl Client {
     ) -> Result<LockSet, Error> {
         Ok(LockSet {
             inner: self.inner.lock_all(names)?,
+        })
+    }
+
+    /// Returns a pool, whose acquire takes any one of its members; see [`crate::Client::pool`].
+    ///
+    /// # Errors
+    /// Same as [`crate::Client::pool`].
+    pub fn pool(
+        &self,
+        name: impl AsRef<str>,
+        members: impl IntoIterator<Item = impl fmt::Display>,
+    ) -> Result<LockPool, Error> {
+        Ok(LockPool {
+            inner: self.inner.pool(name, members)?,
         })
     }
 
@@ -392,6 +408,11 @@ impl Guard {
     /// See [`crate::Guard::resource`].
     pub fn resource(&self) -> &ResourceName {
         self.inner.resource()
+    }
+
+    /// See [`crate::Guard::member`].
+    pub fn member(&self) -> Option<&str> {
+        self.inner.member()
     }
 
     /// See [`crate::Guard::span`].

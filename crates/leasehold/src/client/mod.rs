@@ -10,11 +10,12 @@ pub use builder::ClientBuilder;
 use crate::engine::{ClaimState, Inspection};
 use crate::error::Error;
 use crate::lock::detached_hold::DetachedHold;
-use crate::lock::kinds::{Election, Lock, LockSet, RwLock};
+use crate::lock::kinds::{Election, Lock, LockPool, LockSet, RwLock};
 use crate::lock::notice::StoreSnapshot;
 use crate::lock::session::ClientSession;
 use crate::outcome::Released;
 use leasehold_core::{ClaimId, PermitRequest, ReleaseMode, ResourceName};
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -134,6 +135,20 @@ impl Client {
             .map(|name| self.mutex(name))
             .collect::<Result<Vec<_>, _>>()?;
         LockSet::new(locks)
+    }
+
+    /// Returns a pool, whose acquire takes any one of the mutexes `NAME:MEMBER`. Members can be
+    /// strings or numbers, such as `0..4`. Duplicates count once.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Config`](crate::ErrorKind::Config) for no members, more than 4,096, an empty
+    /// one, or one whose full name is not a valid [`ResourceName`].
+    pub fn pool(
+        &self,
+        name: impl AsRef<str>,
+        members: impl IntoIterator<Item = impl Display>,
+    ) -> Result<LockPool, Error> {
+        LockPool::new(&self.session, name.as_ref(), members)
     }
 
     /// Returns an election, whose leader is the holder of the mutex `name`.

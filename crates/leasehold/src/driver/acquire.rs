@@ -33,9 +33,26 @@ pub(crate) struct LockSpec {
     pub(crate) label: Option<Arc<str>>,
     /// A hold that another client has acquired, to keep renewing instead of making a new claim.
     pub(crate) resumed: Option<ResumedHold>,
+    pub(crate) pool_role: Option<PoolRole>,
+}
+
+/// What a mutex is to the pool of the given name.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum PoolRole {
+    Member(ResourceName),
+    /// It orders the pool's waiters, and is hidden from observers.
+    Queue(ResourceName),
 }
 
 impl LockSpec {
+    /// Returns the part of a member's name that follows the pool's name and the colon.
+    pub(crate) fn member(&self) -> Option<&str> {
+        let Some(PoolRole::Member(pool)) = &self.pool_role else {
+            return None;
+        };
+        self.resource.as_str().get(pool.as_str().len() + 1..)
+    }
+
     /// Tasks that share a claim hold the lock in turn, which is only correct for a mutex.
     pub(super) fn shares_claim(&self) -> bool {
         self.use_local_queue && self.permits == PermitRequest::MUTEX

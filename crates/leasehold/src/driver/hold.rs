@@ -109,6 +109,10 @@ impl ActiveHold {
         &self.queue.spec.resource
     }
 
+    pub(crate) fn member(&self) -> Option<&str> {
+        self.queue.spec.member()
+    }
+
     /// True for a *resumed* hold, which another client has acquired. The driver only renews such a
     /// hold, and sends the store no release for it.
     pub(crate) fn is_borrowed(&self) -> bool {

@@ -27,7 +27,7 @@ mod waits;
 mod wake;
 mod watch;
 
-pub(crate) use acquire::{LockSpec, PreparedLock, WaitLimit};
+pub(crate) use acquire::{LockSpec, PoolRole, PreparedLock, WaitLimit};
 pub(crate) use hold::{ActiveHold, HoldState, reply_to_released};
 pub(crate) use observers::Observers;
 pub(crate) use renew::lease_terms;
@@ -203,6 +203,10 @@ impl Driver {
 
     pub(crate) fn runtime(&self) -> &Runtime {
         &self.runtime
+    }
+
+    pub(crate) fn is_shut_down(&self) -> bool {
+        self.is_shut_down.load(Ordering::Relaxed)
     }
 
     pub(crate) fn timing(&self) -> Timing {

@@ -1,5 +1,6 @@
 //! Turns what happens in a queue into events for the observers.
 
+use super::acquire::PoolRole;
 use super::hold::ActiveHold;
 use super::queue::{QueueMode, QueueStep};
 use crate::observers::observer::{EventKind, LockEvent};
@@ -43,15 +44,25 @@ impl QueueStep<'_> {
         release_latency: Option<Duration>,
         kind: EventKind,
     ) {
-        if !self.driver.observers.is_empty() {
-            let resource = self.queue.spec.resource.clone();
-            self.driver.observers.report(LockEvent {
-                resource,
-                claim,
-                after: elapsed,
-                took: release_latency,
-                what: kind,
-            });
+        if self.driver.observers.is_empty() {
+            return;
         }
+
+        // A pool's queue is hidden. But an outage must show, so its failed requests are the pool's.
+        let (resource, kind) = match (&self.queue.spec.pool_role, kind) {
+            (Some(PoolRole::Queue(pool)), EventKind::RequestFailed(error)) => {
+                (pool, EventKind::RequestFailed(error.with_resource(pool)))
+            }
+            (Some(PoolRole::Queue(_)), _) => return,
+            (_, kind) => (&self.queue.spec.resource, kind),
+        };
+
+        self.driver.observers.report(LockEvent {
+            resource: resource.clone(),
+            claim,
+            after: elapsed,
+            took: release_latency,
+            what: kind,
+        });
     }
 }

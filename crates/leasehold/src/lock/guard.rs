@@ -87,6 +87,12 @@ impl Guard {
         self.hold.active.resource()
     }
 
+    /// Returns the member that a [pool](crate::LockPool) granted: `2` for the lock `gpu:2` of the
+    /// pool `gpu`. `None` if the lock was not acquired through a pool.
+    pub fn member(&self) -> Option<&str> {
+        self.hold.active.member()
+    }
+
     /// Returns the fencing token, which is larger than that of every earlier grant of this lock.
     ///
     /// Send it with each write, and make the resource reject smaller tokens. Then a holder that was

@@ -106,6 +106,7 @@ impl ClientSession {
             use_local_queue: true,
             label: None,
             resumed: None,
+            pool_role: None,
         }
     }
 
@@ -156,10 +157,14 @@ impl ClientSession {
         }
 
         #[cfg(feature = "tracing")]
-        let span = self
-            .driver
-            .spans_enabled()
-            .then(|| AcquireSpan::start(lock));
+        let start_span = || {
+            self.driver
+                .spans_enabled()
+                .then(|| AcquireSpan::start(lock))
+        };
+        // A pool tries its members many times a second, so only a grant gets a span.
+        #[cfg(feature = "tracing")]
+        let span = lock.pool_role.is_none().then(start_span).flatten();
 
         let acquire = self.driver.acquire(lock, limit, set_began_at);
         #[cfg(feature = "tracing")]
@@ -170,6 +175,11 @@ impl ClientSession {
             acquire,
         );
         let granted = acquire.await;
+        #[cfg(feature = "tracing")]
+        let span = match granted {
+            Ok(Some(_)) => span.or_else(start_span),
+            _ => span,
+        };
         #[cfg(feature = "tracing")]
         let span = span.and_then(|span| span.finish(lock, limit, &granted));
 
@@ -194,7 +204,7 @@ impl ClientSession {
 
     /// Rejects an out-of-range policy, and one whose grants could expire on the local clock before
     /// they arrive: the client would release and request them again forever.
-    fn check_policy(&self, policy: &HoldPolicy) -> Result<(), Error> {
+    pub(super) fn check_policy(&self, policy: &HoldPolicy) -> Result<(), Error> {
         self.check_writable()?;
         policy.check()?;
 

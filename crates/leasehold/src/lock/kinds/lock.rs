@@ -1,7 +1,7 @@
 //! The handle for every kind of lock, which claims some or all of a resource's permits.
 
 use super::LockSet;
-use crate::driver::{LockSpec, PreparedLock, WaitLimit};
+use crate::driver::{LockSpec, PoolRole, PreparedLock, WaitLimit};
 use crate::error::Error;
 use crate::lock::guard::Guard;
 use crate::lock::session::{ClientSession, Owner};
@@ -97,6 +97,19 @@ impl Lock {
         Lock {
             spec: self.spec.modify(change),
             ..self
+        }
+    }
+
+    /// Returns a member of `pool` with this lock's options. It has no owner, since a second acquire
+    /// of a pool must take a second member.
+    pub(super) fn to_member(&self, pool: &ResourceName, member: &ResourceName) -> Lock {
+        let lock = self.clone().modify(|spec| {
+            spec.resource = member.clone();
+            spec.pool_role = Some(PoolRole::Member(pool.clone()));
+        });
+        Lock {
+            owner: None,
+            ..lock
         }
     }
 
@@ -346,6 +359,16 @@ impl Lock {
         limit: WaitLimit,
         set_began_at: Option<Instant>,
     ) -> Result<Option<Guard>, Error> {
+        self.validate()?;
+
+        Ok(self
+            .session
+            .acquire(&self.spec, self.owner, limit, set_began_at)
+            .await?
+            .map(Guard::from_hold))
+    }
+
+    pub(super) fn validate(&self) -> Result<(), Error> {
         if let Some(permits) = self.invalid_permits {
             let capacity = self.spec.permits.capacity();
             let message = format!("{permits} permits cannot be acquired: the lock has {capacity}");
@@ -360,10 +383,7 @@ impl Lock {
             return Err(Error::config(message).with_resource(self.resource()));
         }
 
-        Ok(self
-            .session
-            .acquire(&self.spec, self.owner, limit, set_began_at)
-            .await?
-            .map(Guard::from_hold))
+        self.spec
+            .check_policy(|policy| self.session.check_policy(policy))
     }
 }

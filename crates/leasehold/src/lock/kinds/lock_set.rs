@@ -71,6 +71,13 @@ pub struct GuardSet {
     end_token: Arc<OnceLock<CancellationToken>>,
 }
 
+/// Creates a set of one guard.
+impl From<Guard> for GuardSet {
+    fn from(guard: Guard) -> GuardSet {
+        GuardSet::new(vec![guard])
+    }
+}
+
 impl LockSet {
     /// Creates a set of locks of any kind, such as readers. Of duplicate names, the first is kept.
     ///

@@ -3,11 +3,14 @@
 mod election;
 mod lock;
 mod lock_set;
+mod pool;
+mod pool_search;
 mod rw_lock;
 mod scope;
 
 pub use election::{Election, LeaderChanges};
 pub use lock::{Lock, Mutex};
 pub use lock_set::{GuardSet, LockSet};
+pub use pool::LockPool;
 pub use rw_lock::RwLock;
 pub(crate) use scope::HoldScope;

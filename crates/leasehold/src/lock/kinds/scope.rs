@@ -1,4 +1,4 @@
-//! The steps of `using` before and after the work, for locks and sets, async and blocking.
+//! The steps of `using` before and after the work, for all kinds of lock, async and blocking.
 //!
 //! The work is not spawned. That would survive a dropped handler, but needs a runtime and forbids
 //! borrowing. A fence already makes the next holder wait for an abandoned commit.
@@ -29,11 +29,19 @@ impl HoldScope {
                 .ok_or_else(|| busy_error(locks))?,
             None => locks.acquire().await?,
         };
+        Ok(HoldScope::new(guards))
+    }
+
+    pub(super) fn new(guards: GuardSet) -> HoldScope {
         let is_reentrant = guards.guards().iter().any(Guard::has_clones);
-        Ok(HoldScope {
+        HoldScope {
             guards,
             is_reentrant,
-        })
+        }
+    }
+
+    pub(crate) fn first_guard(&self) -> Guard {
+        self.guards.guards()[0].clone()
     }
 
     pub(crate) fn guards(&self) -> GuardSet {
