@@ -22,13 +22,18 @@ pub fn build_lock(client: &Client, name: &str, options: &LockOptions) -> Result<
         }
     };
 
+    Ok(apply_policy(lock, options))
+}
+
+/// Sets all options but the kind of lock.
+pub fn apply_policy(lock: Lock, options: &LockOptions) -> Lock {
     let lock = lock
         .ttl(options.ttl())
         .renew(options.renew)
         .min_hold(options.min_hold.unwrap_or_default())
         .lock_delay(options.lock_delay)
         .durable(options.durability());
-    Ok(options.max_hold.into_iter().fold(lock, Lock::max_hold))
+    options.max_hold.into_iter().fold(lock, Lock::max_hold)
 }
 
 /// Warns once for each lock that is in use with a different number of permits than requested.

@@ -95,7 +95,10 @@ impl fmt::Display for HoldLoss {
 
 impl AgentHold {
     /// Creates the hold for locks that were granted just now.
-    pub fn new(guards: GuardSet, request: Box<AcquireRequest>) -> AgentHold {
+    pub fn new(guards: GuardSet, mut request: Box<AcquireRequest>) -> AgentHold {
+        // A pool's list can be long, and the hold no longer needs it.
+        request.members = None;
+
         let granted_at = now();
         AgentHold {
             guards,

@@ -1,10 +1,10 @@
 //! The requests of the agent protocol (`docs/internals/protocol.md`).
 
 use crate::args::options::{DEFAULT_TTL, LockOptions, Permits, Share};
-use crate::lease::lock::build_lock;
+use crate::lease::lock::{apply_policy, build_lock};
 use crate::store::Store;
 use leasehold::url::clean_url;
-use leasehold::{Client, Credentials, Error, Lock, LockSet, Renewal};
+use leasehold::{Client, Credentials, Error, Lock, LockPool, LockSet, Renewal};
 use serde::Deserialize;
 use serde::de::value::StrDeserializer;
 use serde::de::{self, Deserializer, IgnoredAny, MapAccess, Visitor};
@@ -79,8 +79,10 @@ pub struct HelloRequest {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct AcquireRequest {
-    /// The name of the lock.
+    /// The name of the lock, or of the pool.
     pub name: String,
+    /// For a pool: its members, of which any one is acquired.
+    pub members: Option<Vec<String>>,
     /// Several locks at once, instead of `name`.
     pub names: Vec<String>,
     /// For a semaphore: the permits to acquire, and its capacity.
@@ -314,9 +316,9 @@ const VERSION_1_ACQUIRE_FIELDS: [&str; 12] = [
 
 /// The fields of `acquire`.
 #[rustfmt::skip]
-const ACQUIRE_FIELDS: [&str; 14] = [
+const ACQUIRE_FIELDS: [&str; 15] = [
     "name", "names", "permits", "shared", "ttl_ms", "wait_ms", "max_hold_ms", "min_hold_ms",
-    "lock_delay_ms", "silence_ms", "replicas", "fsync", "label", "local_queue",
+    "lock_delay_ms", "silence_ms", "replicas", "fsync", "label", "local_queue", "members",
 ];
 
 impl AgentVerb {
@@ -450,10 +452,18 @@ impl AcquireRequest {
     /// Rejects a request that no store can grant, so that the client need not wait for the store.
     ///
     /// # Errors
-    /// The options contradict each other, or there are too many names.
+    /// The options contradict each other, there are too many names, or a pool is invalid.
     pub fn validate(&self, version: u64) -> Result<(), Error> {
         let is_set = !self.names.is_empty();
         let has_permits = self.permits.is_some();
+        if let Some(members) = &self.members {
+            if is_set || has_permits || self.shared.is_some() {
+                let msg = "the members of a pool are mutexes: leave names, permits and shared out";
+                return Err(Error::config(msg));
+            }
+            return LockPool::member_names(&self.name, members).map(drop);
+        }
+
         let msg = match version {
             1 if is_set && (has_permits || self.shared.is_some()) => {
                 "several locks at once are mutexes: leave permits and shared out".into()
@@ -492,6 +502,19 @@ impl AcquireRequest {
         LockSet::new(locks.collect::<Result<Vec<_>, _>>()?)
     }
 
+    /// Returns the pool with its options, if the request is for one.
+    ///
+    /// # Errors
+    /// Same as [`Client::pool`].
+    pub fn pool(&self, client: &Client) -> Result<Option<LockPool>, Error> {
+        let Some(members) = &self.members else {
+            return Ok(None);
+        };
+
+        let configure = |lock| self.with_label(apply_policy(lock, &self.options()));
+        Ok(Some(client.pool(&self.name, members)?.with(configure)))
+    }
+
     /// Returns the options of each lock.
     pub fn options(&self) -> LockOptions {
         let share = match (self.permits, self.shared) {
@@ -521,10 +544,14 @@ impl AcquireRequest {
 
     fn lock(&self, client: &Client, name: &str) -> Result<Lock, Error> {
         let lock = build_lock(client, name, &self.options())?.local_queue(self.uses_local_queue());
-        Ok(match &self.label {
+        Ok(self.with_label(lock))
+    }
+
+    fn with_label(&self, lock: Lock) -> Lock {
+        match &self.label {
             Some(label) => lock.label(label),
             None => lock,
-        })
+        }
     }
 }
 

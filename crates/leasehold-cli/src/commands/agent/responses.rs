@@ -56,6 +56,9 @@ pub struct GrantResponse<'a> {
     pub claim: AsString<ClaimId>,
     /// How long the lock is guaranteed, counted from when the request was sent.
     pub for_ms: u64,
+    /// For a pool, the member that was granted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member: Option<&'a str>,
     /// For several locks, the token of each.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tokens: BTreeMap<&'a str, AsString<Token>>,

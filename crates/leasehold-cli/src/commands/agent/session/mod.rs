@@ -315,6 +315,15 @@ impl Session {
             }
         };
 
+        if let Some(pool) = req.pool(client)? {
+            // Boxed, so that the tasks of other locks stay small.
+            let guard = match req.wait_ms {
+                Some(_) => Box::pin(pool.acquire_timeout(wait)).await?,
+                None => Some(Box::pin(pool.acquire()).await?),
+            };
+            return Ok(guard.map(GuardSet::from));
+        }
+
         let locks = req.locks(client)?;
         if req.wait_ms.is_none() {
             return locks.acquire().await.map(Some);
@@ -354,6 +363,7 @@ impl Session {
             token: AsString(first.token()),
             claim: AsString(first.claim()),
             for_ms,
+            member: first.member(),
             tokens: set_guards
                 .iter()
                 .map(|guard| (guard.resource().as_str(), AsString(guard.token())))
