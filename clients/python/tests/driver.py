@@ -88,7 +88,8 @@ def status(held: Held | AsyncHeld, result: str = "held", block_ms: int = 0) -> M
     elif block_ms:
         ctypes.PyDLL(None).usleep(block_ms * 1000)
     at = time.time()
-    return {"result": result, "token": str(held.token), "at": at, "left_ms": held.left * 1000}
+    grant = {"token": str(held.token), "name": held.name, "member": held.member}
+    return {"result": result, **grant, "at": at, "left_ms": held.left * 1000}
 
 
 def new_lock(locks: Locks, command: Message) -> Lock:
@@ -96,6 +97,8 @@ def new_lock(locks: Locks, command: Message) -> Lock:
     terms: Any = {term: command[key] / 1000 for key, term in OPTIONS.items() if key in command}
     if command["kind"] == "semaphore":
         return locks.semaphore(name, command["capacity"], **terms)
+    if command["kind"] == "pool":
+        return locks.pool(name, command["members"], **terms)
     if command["kind"] == "election":
         return locks.election(name, **terms).lead()
     return locks.lock(name, **terms)
@@ -137,7 +140,8 @@ class Driver:
             )
         if command.get("forget") or command.get("new_client"):
             return new_lock(leasehold_lock.connect(self.url), command)
-        key = repr([command.get(field) for field in ("name", "kind", "capacity", *OPTIONS)])
+        fields = ("name", "kind", "capacity", "members", *OPTIONS)
+        key = repr([command.get(field) for field in fields])
         if key not in self.objects:
             self.objects[key] = new_lock(self.locks, command)
         return self.objects[key]

@@ -17,6 +17,7 @@ from unittest.mock import AsyncMock, Mock
 
 WORK = (
     "export",
+    "log_in",
     "pay",
     "read_catalog",
     "rebuild_report",

@@ -99,6 +99,20 @@ def test_the_wait_and_the_hold_are_children_of_the_caller(
         }
 
 
+def test_a_pool_is_one_attempt_named_after_its_member(
+    backend: Backend, locks: Locks, name: str
+) -> None:
+    pool = locks.pool(name, ["a", "b"])
+
+    with locks.lock(f"{name}:a"), pool, pool.try_acquire():
+        pass
+
+    names = [f"{name}:a", f"{name}:b", name]
+    assert backend.values("leasehold.acquire", "leasehold.lock.name") == names
+    assert backend.values("leasehold.hold", "leasehold.lock.name") == [f"{name}:b", f"{name}:a"]
+    assert (backend.metrics()["attempts_total"], backend.metrics()["grants_total"]) == (3, 2)
+
+
 def test_tasks_have_their_own_spans(backend: Backend, locks: Locks, name: str) -> None:
     @locks.lock(name)
     async def work(task: str) -> None:

@@ -15,7 +15,7 @@ class Busy(LockError, TimeoutError):
     name: str = ""
     """The name of the lock."""
     holders: tuple[ClaimInfo, ...] = ()
-    """Its holders just after the timeout. Empty if they had released it by then."""
+    """Its holders just after the timeout. Empty for a pool, or if they had released it by then."""
 
     @property
     def holder(self) -> ClaimInfo | None:

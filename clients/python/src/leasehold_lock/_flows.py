@@ -24,6 +24,7 @@ from ._errors import Busy, LockError, NoAgent, Unavailable
 from ._hold import Hold
 from ._lease import HELD
 from ._listeners import Report, listeners
+from ._members import granted_name
 from ._pool import Lookup, Pool
 from ._protocol import Message, encode, log, now
 from ._tasks import LoopConnection
@@ -104,7 +105,7 @@ class Acquisition:
             return None
 
         try:
-            report.grant(hold.grant_message)
+            report.grant(hold.grant_message, hold.name)
             yield from report.flush()
         finally:
             hold.report = report
@@ -149,16 +150,25 @@ class Acquisition:
             elif not self._is_grant(response):
                 hold.forget()
                 return None
-            elif hold.left(now()) > MIN_TIME_LEFT or (yield from self._is_fresh(hold)):
-                hold.grant_message = response
-                hold.is_granted = True
-                if hold.min_hold:
-                    hold.cooldown_end = now() + hold.min_hold
-                if hold.is_logged:
-                    self._log_grant(response)
+            elif (yield from self._accept(hold, response)):
                 return hold
 
             self._shorten_wait()
+
+    def _accept(self, hold: Hold, grant: Message) -> Flow[bool]:
+        """Make the hold ready for the caller. Return whether its grant is still usable."""
+        if "members" in self._request:
+            hold.name = granted_name(self._name, grant)
+        if hold.left(now()) <= MIN_TIME_LEFT and not (yield from self._is_fresh(hold)):
+            return False
+
+        hold.grant_message = grant
+        hold.is_granted = True
+        if hold.min_hold:
+            hold.cooldown_end = now() + hold.min_hold
+        if hold.is_logged:
+            self._log_grant(hold)
+        return True
 
     def abandon(self) -> None:
         """End the wait, or the hold whose grant has not reached the caller."""
@@ -309,15 +319,15 @@ class Acquisition:
             left = ceil(max(self._until - now(), 0.0) * 1000)
             self._request = {**self._request, "wait_ms": left}
 
-    def _log_grant(self, grant: Message) -> None:
+    def _log_grant(self, hold: Hold) -> None:
         waited = now() - self._began
         text = "acquired the lock %r after %.3f s, with token %s"
         log.log(
             INFO if waited > _SLOW_WAIT_THRESHOLD else DEBUG,
             text,
-            self._name,
+            hold.name,
             waited,
-            grant["token"],
+            hold.grant_message["token"],
         )
 
 
@@ -398,6 +408,12 @@ def busy(pool: Pool, connect: Connect, name: str, request: Message) -> Flow[Busy
         error = Busy("another worker has resumed this ticket")
         error.name = name
         error.holders = ()
+        return error
+
+    if "members" in request:
+        size = len(request["members"])
+        error = Busy(f"no member of the pool {name!r} (size {size}) was free during the wait")
+        error.name = name
         return error
 
     holders: tuple[ClaimInfo, ...] = ()

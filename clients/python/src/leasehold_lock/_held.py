@@ -52,6 +52,9 @@ class BaseHeld:
         """The section that has re-entered the hold; `None` for the outermost handle."""
         grant = hold.grant_message
         self.name = hold.name
+        # With `Any` in place of `None`, type checkers let the holder of a pool use it as a string.
+        self.member: str | Any = grant.get("member")
+        """The member that a pool has granted; `None` for other locks, and after `resume`."""
         self.token = int(grant["token"])
         """The fencing token: larger than that of every earlier grant, unless the store has lost
         writes. To protect a write, use `fence`, which also tells two holders with equal tokens

@@ -21,7 +21,10 @@ class Attempt:
     """
 
     names: tuple[str, ...] = ()
-    """The name of each lock. For `resume`, the names and the kind are known only from the grant."""
+    """The name of each lock. For `resume`, the names and the kind are known only from the grant.
+
+    For a pool, it is the pool's name until the grant, and then the member's full name.
+    """
     kind: Literal["mutex", "semaphore", "read", "write"] | None = None
     token: int | None = None
     """The fencing token of the first lock, from the grant on."""
@@ -128,8 +131,8 @@ class Report:
         self._attempt.wait_time = now() - self._began
         self._dispatch(partial(self._emit, "on_failed"))
 
-    def grant(self, response: Message) -> None:
-        """Report the grant."""
+    def grant(self, response: Message, name: str) -> None:
+        """Report the grant of the hold with this name."""
         attempt = self._attempt
         self.granted = now()
         attempt.outcome = "granted"
@@ -137,6 +140,8 @@ class Report:
         attempt.token = int(response["token"])
         if not attempt.names:
             self._describe(response)
+        elif "member" in response:
+            attempt.names = (name,)
         self._dispatch(partial(self._emit, "on_acquired"))
 
     def enter(self) -> Callable[[], None]:

@@ -31,6 +31,7 @@ from ._handover import Resumption
 from ._held import AsyncHeld, Held, release, release_async
 from ._hold import Hold
 from ._lease import LOST
+from ._members import full_name
 from ._options import Duration, Terms, fields
 from ._pool import Pool
 from ._protocol import Message, log, now
@@ -424,7 +425,10 @@ class Lock(BaseLock):
         return section.hold.is_live()
 
     def locked(self) -> bool:
-        """Return whether any process holds the lock; of a semaphore, too many permits for us."""
+        """Return whether any process holds the lock.
+
+        A semaphore is locked if too few permits are left for us, and a pool if no member is free.
+        """
         return run(self._is_locked(self._scope.pool.for_thread))
 
     async def locked_async(self) -> bool:
@@ -432,6 +436,9 @@ class Lock(BaseLock):
         return await run_async(self._is_locked(self._scope.pool.for_task))
 
     def _is_locked(self, connect: Connect) -> Flow[bool]:
+        if "members" in self._kind:
+            return (yield from self._is_each_member_locked(connect))
+
         for name in flows.names(self._kind):
             lock = yield from flows.inspect(self._scope.pool, connect, name)
             if "permits" in self._kind and lock.permits:
@@ -440,6 +447,13 @@ class Lock(BaseLock):
             if lock.holders:
                 return True
         return False
+
+    def _is_each_member_locked(self, connect: Connect) -> Flow[bool]:
+        for member in self._kind["members"]:
+            lock = yield from flows.inspect(self._scope.pool, connect, full_name(self.name, member))
+            if not lock.holders:
+                return False
+        return True
 
 
 class TryLock(BaseLock):

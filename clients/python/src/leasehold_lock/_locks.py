@@ -13,6 +13,7 @@ from ._credentials import CredentialProvider
 from ._election import Election
 from ._errors import InvalidRequest
 from ._lock import DetachedLock, Lock, Scope
+from ._members import unique_members
 from ._options import Duration, Terms, fields
 from ._os import system
 from ._pool import Pool, own_agent, warn_of_default_store
@@ -67,6 +68,19 @@ class Locks:
             raise InvalidRequest("lock_all needs one name at least")
         kind: Message = {"names": unique} if shared is None else {"names": unique, "shared": shared}
         return Lock(self._scope, ", ".join(map(str, unique)), kind, terms)
+
+    def pool(self, name: str, members: Iterable[str | int], **terms: Unpack[Terms]) -> Lock:
+        """Make a lock that takes any one of 1 to 4,096 members. `held.member` says which.
+
+        A member is the mutex `NAME:MEMBER`, to which the options apply. A pool is not re-entrant:
+        a second acquire takes a second member. An example::
+
+            with locks.pool("gpu", range(4)) as held:
+                train(device=int(held.member))
+        """
+        if terms.get("reentrant"):
+            raise InvalidRequest("a pool cannot be re-entrant: each acquire takes another member")
+        return Lock(self._scope, name, {"name": name, "members": unique_members(members)}, terms)
 
     def election(self, name: str, **terms: Unpack[Terms]) -> Election:
         """Make a lock whose holder leads, and is known to the others."""

@@ -44,6 +44,8 @@ _KINDS: Mapping[str, type[errors.LockError]] = {
 _TOO_NEW = ("unknown variant", "unknown field", "several locks at once are mutexes")
 """How an agent rejects a request of a later version. The last is for `names` with `shared`."""
 
+NO_POOLS = "it is too old for pools"
+
 _REASONS = {
     "max_hold": "max_hold",
     "stopped": "stopped",
@@ -87,6 +89,8 @@ def _name(name: object) -> str:
 def error_of(response: Message) -> errors.LockError:
     """Return the error that a response reports."""
     why = str(response.get("message", response["error"]))
+    if response["error"] == "config" and "unknown field `members`" in why:
+        return too_old(NO_POOLS)
     if response["error"] == "config" and any(phrase in why for phrase in _TOO_NEW):
         return too_old(why)
     return _KINDS.get(response["error"], errors.LockError)(why)
