@@ -102,6 +102,10 @@ export class Acquisition {
         try {
           response = await this.#attempt(hold, connection);
           const isGrant = response.token !== undefined;
+          // An agent that has ignored `members` has locked the pool's name, which protects no member.
+          if (isGrant && this.#target.spec.members && hold.member === undefined) {
+            throw protocol.noPools();
+          }
           if (isGrant && hold.needsConfirmation && !this.#cancelled) {
             await this.#next((wake) => hold.confirm(wake));
           }

@@ -10,13 +10,18 @@ export class BusyError extends LockError {
   constructor(
     /** The name of the lock. It is empty for `resume`. */
     readonly lock: string,
+    poolSize?: number,
   ) {
-    super(
-      lock
-        ? `the lock ${JSON.stringify(lock)} was held by others until the timeout`
-        : "another worker has resumed this ticket",
-    );
+    super(busyMessage(lock, poolSize));
   }
+}
+
+function busyMessage(lock: string, poolSize: number | undefined): string {
+  if (!lock) return "another worker has resumed this ticket";
+
+  const name = JSON.stringify(lock);
+  if (poolSize) return `no member of the pool ${name} (size ${poolSize}) was free during the wait`;
+  return `the lock ${name} was held by others until the timeout`;
 }
 
 /** Why a lock is no longer held. Later releases may add values. */

@@ -7,6 +7,8 @@ import type { Database, ExecuteSql, SqlConnection } from "./transaction.js";
 /** A lock that was granted. It is renewed until it is released or lost, or the process exits. */
 export interface Held extends AsyncDisposable {
   readonly name: string;
+  /** The member that a pool has granted; `undefined` for other locks, and after `resume`. */
+  readonly member?: string | undefined;
   /**
    * The fencing token, which is larger than that of every earlier grant. Store it with each write,
    * and reject writes with a smaller one.
@@ -84,4 +86,9 @@ export interface Held extends AsyncDisposable {
   detach(ttl: number): Promise<string>;
   /** Releases the lock, and rejects with a {@link LostError} if it was lost. Repeats do nothing. */
   release(): Promise<void>;
+}
+
+/** The member of a pool that was granted. Its `name` is `POOL:MEMBER`. */
+export interface HeldMember extends Held {
+  readonly member: string;
 }

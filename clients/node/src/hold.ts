@@ -42,6 +42,7 @@ export class Hold implements Held, Subscriber {
   token = 0n;
   tokens: Record<string, bigint> = {};
   claim = "";
+  member: string | undefined;
   /** Passes the events of this hold to the listener, if the client has one. */
   report: Report | undefined;
   /**
@@ -84,7 +85,7 @@ export class Hold implements Held, Subscriber {
   /** Is set once a release or a detach has begun, and resolves when that is complete. */
   #released: Promise<void> | undefined;
 
-  /** For a `resume`, `name` and `spec` are empty until the grant. */
+  /** For a `resume`, `name` and `spec` are empty until the grant. A pool's `name` changes then. */
   constructor(
     public name: string,
     spec: LockSpec,
@@ -117,6 +118,8 @@ export class Hold implements Held, Subscriber {
 
   #onGrant(grant: Message, options: LockOptions): void {
     this.name ||= nameOfSet(grant.names ?? [grant.name ?? ""]);
+    this.member = grant.member;
+    if (this.#spec.members && grant.member !== undefined) this.name += `:${grant.member}`;
     this.claim = grant.claim ?? "";
     this.#claims = grant.claims;
     if (grant.tokens) this.tokens = parseTokens(grant.tokens);

@@ -23,7 +23,10 @@ export type FailureCause =
  * object, so it can be the key of a `WeakMap`. Times are in milliseconds.
  */
 export interface Attempt {
-  /** The name of each lock. For `resume`, the names and the kind are known only from the grant. */
+  /**
+   * The name of each lock. For `resume`, the names and the kind are known only from the grant. For a
+   * pool, it is the pool's name until the grant, and then the member's full name.
+   */
   readonly names: readonly string[];
   readonly kind?: "mutex" | "semaphore" | "read" | "write";
   /** The fencing token of the first lock. */
@@ -58,6 +61,7 @@ export interface LockListener {
 
 /** @internal What a report needs of its hold. Reading `left` aborts the signal of a lost one. */
 export interface Grant {
+  readonly name: string;
   readonly token: bigint;
   readonly knownLeft: number;
   readonly left: number;
@@ -107,6 +111,7 @@ export class Report {
 
   grant(hold: Grant, source: Source, response: Message): void {
     if (!this.#attempt.kind) this.#describe(response);
+    if (response.member !== undefined) this.#attempt.names = [hold.name];
     this.#attempt.token = hold.token;
     holds.set(this, { hold, source });
     this.#endWait("granted");

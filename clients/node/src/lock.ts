@@ -12,10 +12,10 @@ import type { Session } from "./session.js";
 import { watch } from "./watch.js";
 
 /** Code that runs under a lock. */
-export type Work<T> = (lock: Held) => T | PromiseLike<T>;
+export type Work<T, H extends Held = Held> = (lock: H) => T | PromiseLike<T>;
 
 /** A lock that any number of tasks may share. The options of a call override those of the lock. */
-export class Lock {
+export class Lock<H extends Held = Held> {
   readonly name: string;
   readonly #session: Session;
   readonly #target: Target;
@@ -35,9 +35,9 @@ export class Lock {
    * Rejects with a `BusyError` after the timeout, with the error of `work` if it throws, and
    * otherwise with a `LostError` if the lock was lost before `work` had finished.
    */
-  using<T>(work: Work<T>): Promise<T>;
-  using<T>(options: LockOptions, work: Work<T>): Promise<T>;
-  async using<T>(first: LockOptions | Work<T>, second?: Work<T>): Promise<T> {
+  using<T>(work: Work<T, H>): Promise<T>;
+  using<T>(options: LockOptions, work: Work<T, H>): Promise<T>;
+  async using<T>(first: LockOptions | Work<T, H>, second?: Work<T, H>): Promise<T> {
     const hasNoOptions = typeof first === "function";
     if (hasNoOptions && second !== undefined)
       throw invalid("the last argument", "the callback", second);
@@ -45,21 +45,25 @@ export class Lock {
     if (typeof work !== "function") throw invalid("the last argument", "the callback", work);
 
     const acquisition = this.#acquisition(hasNoOptions ? {} : first);
-    return await acquisition.run((hold, connection) => perform(work, hold, connection), this.#busy);
+    return await acquisition.run(
+      (hold, connection) => perform(work as Work<T>, hold, connection),
+      this.#busy,
+    );
   }
 
   /** Waits for the lock. Rejects with a `BusyError` after the timeout. */
-  async acquire(options: LockOptions = {}): Promise<Held> {
-    return await this.#acquisition(options).run<Held>((hold) => hold, this.#busy);
+  async acquire(options: LockOptions = {}): Promise<H> {
+    return (await this.#acquisition(options).run<Held>((hold) => hold, this.#busy)) as H;
   }
 
   /** Resolves with `null` if the lock is busy. Waits only if this call has a `timeout`. */
-  async tryAcquire(options: LockOptions = {}): Promise<Held | null> {
+  async tryAcquire(options: LockOptions = {}): Promise<H | null> {
     const acquisition = this.#acquisition({ ...object(options), timeout: options.timeout ?? 0 });
-    return await acquisition.run<Held | null>(
+    const held = await acquisition.run<Held | null>(
       (hold) => hold,
       () => null,
     );
+    return held as H | null;
   }
 
   #acquisition(options: LockOptions): Acquisition {
@@ -71,7 +75,7 @@ export class Lock {
   }
 
   readonly #busy = (): never => {
-    throw new BusyError(this.name);
+    throw new BusyError(this.name, this.#target.spec.members?.length);
   };
 }
 

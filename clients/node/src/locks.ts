@@ -3,9 +3,9 @@
 import type { Target } from "./acquisition.js";
 import { readLock, type LockInfo, type WireLock } from "./claims.js";
 import { InvalidRequestError } from "./errors.js";
-import type { Held } from "./held.js";
+import type { Held, HeldMember } from "./held.js";
 import { Election, Lock, perform, type Work } from "./lock.js";
-import { count, flag, invalid, object, settingsOf, text } from "./options.js";
+import { count, flag, invalid, membersOf, object, settingsOf, text } from "./options.js";
 import type { ConnectOptions, LockOptions, ResumeOptions } from "./options.js";
 import * as protocol from "./protocol.js";
 import { encodeSpec, nameOfSet, type LockSpec } from "./protocol.js";
@@ -127,6 +127,19 @@ export class Locks implements AsyncDisposable {
     return new Lock(this.#session, set, rest);
   }
 
+  /**
+   * Returns a lock that takes any one of 1 to 4,096 `members`. The hold's `member` says which.
+   *
+   * A member is the mutex `NAME:MEMBER`, to which the options apply. Each acquire takes another one.
+   */
+  pool(
+    name: string,
+    members: Iterable<string | number>,
+    options: LockOptions = {},
+  ): Lock<HeldMember> {
+    return new Lock(this.#session, target(name, { members: membersOf(members) }), options);
+  }
+
   /** Returns a lock whose holder is the leader. */
   election(name: string, options: LockOptions = {}): Election {
     return new Election(this.#session, target(name), options);
@@ -175,8 +188,8 @@ export class Locks implements AsyncDisposable {
   }
 }
 
-function target(name: string, kind?: Pick<LockSpec, "permits" | "shared">): Target {
-  const spec = { name: lockName(name), permits: kind?.permits, shared: kind?.shared };
+function target(name: string, kind?: Pick<LockSpec, "members" | "permits" | "shared">): Target {
+  const spec = { name: lockName(name), ...kind };
   return { name, first: name, spec, encodedSpec: encodeSpec(spec) };
 }
 

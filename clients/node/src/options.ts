@@ -90,6 +90,30 @@ export function wireOptionsOf(options: LockOptions): WireOptions {
   return wire;
 }
 
+/** The agent's limit. Checking it here keeps an endless iterator from being expanded. */
+const MAX_MEMBERS = 4096;
+
+/** @internal Returns the members of a pool as the agent reads them, each once. */
+export function membersOf(members: Iterable<unknown>): string[] {
+  if (typeof members === "string" || !(Symbol.iterator in Object(members))) {
+    throw invalid("the members", 'an array such as ["red", "green"] or [0, 1]', members);
+  }
+
+  const unique = new Set<string>();
+  for (const member of members) {
+    if (Number.isSafeInteger(member)) unique.add(String(member));
+    else if (typeof member === "string") unique.add(text("a member", member));
+    else throw invalid("a member", "a string or an integer", member);
+
+    if (unique.size > MAX_MEMBERS) {
+      throw new InvalidRequestError(`a pool has at most ${MAX_MEMBERS} members`);
+    }
+  }
+
+  if (unique.size === 0) throw new InvalidRequestError("a pool needs at least one member");
+  return [...unique];
+}
+
 /** @internal Where the agent is, and the fields of its `hello`. */
 export interface Settings {
   socket: string | undefined;

@@ -29,6 +29,8 @@ export interface Message {
   overloaded?: boolean;
   name?: string;
   names?: string[];
+  members?: string[];
+  member?: string;
   permits?: [number, number];
   shared?: boolean;
   min_hold_ms?: number;
@@ -45,8 +47,8 @@ export interface Message {
   before?: number | null;
 }
 
-/** The names and the kind of one lock or a set, in an `acquire` or in the response to a `resume`. */
-export type LockSpec = Pick<Message, "name" | "names" | "permits" | "shared">;
+/** The names and the kind of a lock, a set or a pool, in an `acquire` or the response to a `resume`. */
+export type LockSpec = Pick<Message, "name" | "names" | "members" | "permits" | "shared">;
 
 /** The validated options of an `acquire`. */
 export interface WireOptions {
@@ -83,10 +85,11 @@ export function credentialsRequest(credentials?: { user?: string; password: stri
 }
 
 /** Encodes the part of an `acquire` that is the same for each use of a lock. */
-export function encodeSpec({ name, names, permits, shared }: LockSpec): string {
+export function encodeSpec({ name, names, members, permits, shared }: LockSpec): string {
   return (
     field("name", name) +
     field("names", names) +
+    field("members", members) +
     field("permits", permits) +
     field("shared", shared)
   );
@@ -227,6 +230,7 @@ const ERRORS: Partial<Record<string, typeof errors.LockError>> = {
 };
 
 export function errorOf({ error = "", message = error }: Message): errors.LockError {
+  if (error === "config" && message.includes("unknown field `members`")) return noPools();
   if (error === "config" && /unknown (field|variant)|at once are mutexes/.test(message)) {
     return tooOld(message);
   }
@@ -235,6 +239,10 @@ export function errorOf({ error = "", message = error }: Message): errors.LockEr
 
 export function tooOld(why: string): errors.UnsupportedError {
   return new errors.UnsupportedError(`the agent is older than this package: upgrade it (${why})`);
+}
+
+export function noPools(): errors.UnsupportedError {
+  return tooOld("it is too old for pools");
 }
 
 export function cannotDetach(): errors.UnsupportedError {

@@ -20,6 +20,7 @@ const WORK = [
   "importRow",
   "callPartner",
   "transfer",
+  "logIn",
   "schedule",
   "sendAlert",
 ];

@@ -24,20 +24,25 @@ const waits = new Map();
 const print = (message) => process.stdout.write(`${JSON.stringify(message)}\n`);
 const timeLeft = (held) => ({ at: Date.now() / 1000, left_ms: held.left });
 
-function lockOf(client, { kind, name, capacity, ttl_ms: ttl, wait_ms: timeout, ...rest }) {
+function granted(held) {
+  const { name, member } = held;
+  return { result: "held", token: String(held.token), name, member, ...timeLeft(held) };
+}
+
+function lockOf(client, { kind, name, capacity, members, ttl_ms: ttl, wait_ms: timeout, ...rest }) {
   const { max_hold_ms: maxHold, min_hold_ms: minHold, silence_ms: silence } = rest;
   const options = { ttl, timeout, maxHold, minHold, silence };
-  const key = JSON.stringify([kind, name, capacity, options]);
+  const key = JSON.stringify([kind, name, capacity, members, options]);
   const known = client === locks ? lockObjects : new Map();
   if (known.has(key)) return known.get(key);
   if (kind === "semaphore") known.set(key, client.semaphore(name, capacity, options));
+  else if (kind === "pool") known.set(key, client.pool(name, members, options));
   else if (kind === "election") known.set(key, client.election(name, options));
   else known.set(key, client.lock(name, options));
   return known.get(key);
 }
 
 async function acquireAndForget(command) {
-  const granted = (held) => ({ result: "held", token: String(held.token), ...timeLeft(held) });
   const answer = await lockOf(leasehold.connect(url), command).acquire().then(granted);
   await new Promise(setImmediate);
   collectGarbage();
@@ -55,7 +60,7 @@ function collectGarbage() {
 function enter({ id, signal }, using) {
   return new Promise((answer, fail) => {
     const done = using((held) => {
-      answer({ result: "held", token: String(held.token), ...timeLeft(held) });
+      answer(granted(held));
       if (signal) held.signal.addEventListener("abort", () => print({ lost: id }));
       return new Promise((leave, raise) => holds.set(id, { held, leave, raise, done }));
     });

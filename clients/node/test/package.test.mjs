@@ -87,6 +87,7 @@ test("the types work with nodenext in both module formats, and await using runs"
       }
       const all: LockInfo[] = await locks.list();
       const token: bigint = await locks.semaphore("b", 2).using(async (lock) => lock.token);
+      await locks.pool("c", [0, 1]).using((lock) => lock.member satisfies string);
       console.log(all.length, typeof token, LostError.name);
     }
     void main();`;
