@@ -13,6 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"time"
 )
 
@@ -160,6 +161,13 @@ func (a *acquisition) attempt(ctx context.Context) (*Hold, error) {
 		conn.forget(hold.id)
 		return nil, a.busy()
 	}
+
+	if a.request.Members != nil {
+		if err := hold.nameAfterMember(reply); err != nil {
+			a.release(hold)
+			return nil, err
+		}
+	}
 	return a.accept(ctx, hold, sent, reply)
 }
 
@@ -176,6 +184,10 @@ func (a *acquisition) prepareRetry(ctx context.Context, conn *connection, sent t
 		if a.stale < maxStaleGrants {
 			return nil
 		}
+	}
+
+	if reply.Error == "config" && strings.Contains(reply.Message, "unknown field `members`") {
+		return errNoPools
 	}
 
 	// In protocol 1, an acquire has no label, so a client that shares its link goes without one.
@@ -349,6 +361,9 @@ func (a *acquisition) backOff(ctx context.Context, err error, hasResponded bool)
 
 func (a *acquisition) busy() error {
 	names := a.request.names()
+	if size := len(a.request.Members); size > 0 {
+		return errorf(ErrBusy, "no member of the pool %q (size %d) is free", names[0], size)
+	}
 	if len(names) > 1 {
 		return errorf(ErrBusy, "the lock %q, or one of the %d requested with it, is busy", names[0], len(names)-1)
 	}

@@ -80,7 +80,8 @@ func newHold(ctx context.Context, client *Client, conn *connection, req *request
 	return h
 }
 
-// Name returns the name of the lock. After [Client.LockAll], it is the first name given.
+// Name returns the name of the lock. After [Client.LockAll], it is the first name given, and after
+// [Client.Pool] the member's full name.
 func (h *Hold) Name() string { return h.name }
 
 // Token returns the fencing token, which is larger than that of every earlier grant of the lock.

@@ -26,7 +26,8 @@ type Listener interface {
 
 // An Attempt describes one acquire or [Client.Resume], and the hold that it becomes.
 type Attempt struct {
-	// Names must not be modified. For Resume, Names and Kind are empty until the grant.
+	// Names must not be modified. For Resume, Names and Kind are empty until the grant. For a pool,
+	// Names has the pool's name until the grant, and then the member's full name.
 	Names []string
 	// Kind is "mutex", "semaphore", "read" or "write".
 	Kind string
@@ -80,6 +81,9 @@ func (c *Client) reported(ctx context.Context, req *request, isNonBlocking bool,
 		if grant.Names == nil {
 			r.attempt.Names = []string{grant.Name}
 		}
+	}
+	if req.Members != nil {
+		r.attempt.Names = []string{hold.Name()}
 	}
 	r.attempt.Outcome = "granted"
 	r.attempt.Token = hold.Token()

@@ -5,6 +5,7 @@ package leasehold
 import (
 	"encoding/json"
 	"errors"
+	"slices"
 	"strconv"
 	"time"
 	"unicode/utf8"
@@ -22,6 +23,7 @@ type request struct {
 	Hold        uint64   `json:"hold,omitempty"`
 	Name        *string  `json:"name,omitempty"`
 	Names       []string `json:"names,omitempty"`
+	Members     []string `json:"members,omitempty"`
 	Permits     any      `json:"permits,omitempty"` // two numbers for acquire, one for resize
 	Shared      *bool    `json:"shared,omitempty"`
 	Wait        *int64   `json:"wait_ms,omitempty"`
@@ -100,7 +102,7 @@ func (r *request) names() []string {
 }
 
 func (r *request) encode() ([]byte, error) {
-	for _, name := range r.names() {
+	for _, name := range slices.Concat(r.names(), r.Members) {
 		// JSON would replace the invalid bytes, and so turn different names into one lock.
 		if !utf8.ValidString(name) {
 			return nil, errorf(ErrInvalid, "the name %.64q is not valid UTF-8", name)
@@ -181,6 +183,7 @@ type response struct {
 	Tokens     map[string]json.Number `json:"tokens"`
 	Claim      string                 `json:"claim"`
 	Claims     map[string]string      `json:"claims"`
+	Member     string                 `json:"member"`
 	Busy       bool                   `json:"busy"`
 	Overloaded bool                   `json:"overloaded"`
 	Warnings   []string               `json:"warnings"`

@@ -101,3 +101,17 @@ func TestSynctestWatchFailsInsteadOfHanging(t *testing.T) {
 		wantText(t, last.Error(), "synctest")
 	})
 }
+
+func TestPoolWaitsInFakeTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client := must(leasehold.Connect("memory:" + t.Name()))
+		defer client.Close()
+		first := granted(t)(client.Pool(t.Context(), "gpu", []string{"a"}))
+		time.AfterFunc(time.Hour, func() { first.Release() })
+
+		second := granted(t)(client.Pool(t.Context(), "gpu", []string{"a"}))
+
+		wantEqual(t, second.Name(), "gpu:a")
+		wantError(t, second.Release(), nil)
+	})
+}

@@ -100,6 +100,23 @@ func TestSnippetsOfEachLockTypeRunTheirWork(t *testing.T) {
 	}
 }
 
+func TestSnippetOfAPoolGetsTheFreeMember(t *testing.T) {
+	client := connect(t, "memory:"+t.Name())
+	taken, err := client.Lock(t.Context(), "test-account:tester-1")
+	ok(t, err)
+	defer taken.Release()
+	var account string
+
+	ok(t, useAccount(t.Context(), client, func(_ context.Context, member string) error {
+		account = member
+		return nil
+	}))
+
+	if account != "tester-2" {
+		t.Errorf("got the account %q, want tester-2", account)
+	}
+}
+
 func TestSnippetsReportALoss(t *testing.T) {
 	panicIfHung(t)
 	var alerts []string

@@ -197,6 +197,16 @@ func lockBoth(ctx context.Context, client *leasehold.Client, transfer job) error
 	return hold.Do(ctx, func(ctx context.Context, _ *leasehold.Hold) error { return transfer(ctx) })
 }
 
+func useAccount(ctx context.Context, client *leasehold.Client, logIn func(context.Context, string) error) error {
+	hold, err := client.Pool(ctx, "test-account", []string{"tester-1", "tester-2"})
+	if err != nil {
+		return err
+	}
+	return hold.Do(ctx, func(ctx context.Context, hold *leasehold.Hold) error {
+		return logIn(ctx, hold.Member())
+	})
+}
+
 func TestImportRunsOnce(t *testing.T) {
 	client, err := leasehold.Connect("memory:" + t.Name())
 	if err != nil {

@@ -20,6 +20,7 @@ type command struct {
 	ID, Hold, Capacity  int
 	Do, URL, Name, Kind string
 	Ticket              string
+	Members             []string
 	Throw, Forget       bool
 	KeepOnFailure       bool `json:"keep_on_failure"`
 	NewClient           bool `json:"new_client"`
@@ -187,6 +188,8 @@ func lock(ctx context.Context, client *leasehold.Client, c command) (*leasehold.
 	switch c.Kind {
 	case "semaphore":
 		return client.Semaphore(ctx, c.Name, c.Capacity, opts...)
+	case "pool":
+		return client.Pool(ctx, c.Name, c.Members, opts...)
 	case "election":
 		return client.Election(c.Name, opts...).Lead(ctx)
 	default:
@@ -196,7 +199,10 @@ func lock(ctx context.Context, client *leasehold.Client, c command) (*leasehold.
 
 func status(result string, hold *leasehold.Hold) message {
 	at := float64(time.Now().UnixMicro()) / 1e6
-	return message{"result": result, "token": strconv.FormatUint(hold.Token(), 10), "at": at, "left_ms": hold.Left().Seconds() * 1000}
+	return message{
+		"result": result, "token": strconv.FormatUint(hold.Token(), 10), "name": hold.Name(), "member": hold.Member(),
+		"at": at, "left_ms": hold.Left().Seconds() * 1000,
+	}
 }
 
 func result(err error, success message) message {

@@ -1,0 +1,88 @@
+// The conformance suite has the stale grants, the tickets, and the dead or old agents of pools.
+
+package leasehold_test
+
+import (
+	"context"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	leasehold "github.com/OWNER/leasehold/clients/go"
+	"github.com/OWNER/leasehold/clients/go/internal/testkit"
+)
+
+func TestPoolGrantsEachMemberOnce(t *testing.T) {
+	ctx, client, rival := twoClients(t)
+	members := []string{"c", "b", "a", "b"}
+	mutex := granted(t)(rival.Lock(ctx, "gpu:a"))
+
+	first := granted(t)(client.Pool(ctx, "gpu", members))
+	second := granted(t)(client.Pool(ctx, "gpu", members, noWait))
+	busy := errorOf(client.Pool(ctx, "gpu", members, noWait))
+
+	wantEqual(t, min(first.Member(), second.Member()), "b")
+	wantEqual(t, max(first.Member(), second.Member()), "c")
+	wantEqual(t, first.Name(), "gpu:"+first.Member())
+	wantEqual(t, mutex.Member(), "")
+	wantError(t, busy, leasehold.ErrBusy)
+	wantText(t, busy.Error(), `pool "gpu" (size 3)`)
+	wantEqual(t, strings.Join(members, ""), "cbab")
+}
+
+func TestDeadlineOfAPoolTakesNoMember(t *testing.T) {
+	ctx, client, rival := twoClients(t)
+	blocker := granted(t)(rival.Lock(ctx, "gpu:a"))
+	brief, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
+	defer cancel()
+
+	wantError(t, errorOf(client.Pool(brief, "gpu", []string{"a"})), context.DeadlineExceeded)
+
+	wantError(t, blocker.Release(), nil)
+	granted(t)(rival.Pool(ctx, "gpu", []string{"a"}, leasehold.WithTimeout(testkit.Limit)))
+}
+
+func TestMemberHasTheFenceOfItsMutex(t *testing.T) {
+	ctx, client, _ := twoClients(t)
+	hold := granted(t)(client.Pool(ctx, "gpu", []string{"a"}))
+	value := hold.FenceValue(echoToken, "stock")
+
+	wantEqual(t, must(value.Get(ctx)), strconv.FormatUint(hold.Token(), 10))
+	wantError(t, errorOf(value.ForLock("gpu:a").Get(ctx)), nil)
+	wantError(t, errorOf(value.ForLock("gpu").Get(ctx)), leasehold.ErrInvalid)
+}
+
+func TestListenerSeesTheMemberFromTheGrantOn(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	events := make(channelListener, 8)
+	client := connect(t, testkit.NewRedis(t).URL(), leasehold.WithListener(events))
+
+	hold := granted(t)(client.Pool(ctx, "gpu", []string{"a"}))
+	wantError(t, errorOf(client.Pool(ctx, "gpu", []string{"a"}, noWait)), leasehold.ErrBusy)
+	must(client.Revoke(ctx, "gpu:a"))
+
+	wantLoss(t, hold, leasehold.ReasonRevoked)
+	for _, want := range []string{"granted mutex gpu:a", "held mutex gpu", "lost mutex gpu:a"} {
+		event := receive(t, events)
+		wantEqual(t, event.Outcome+" "+event.Kind+" "+strings.Join(event.Names, ","), want)
+	}
+}
+
+func TestInvalidPoolIsRejected(t *testing.T) {
+	ctx, client, _ := twoClients(t)
+	var many []string
+	for n := range 4097 {
+		many = append(many, strconv.Itoa(n))
+	}
+
+	for _, members := range [][]string{nil, {""}, {"\xff"}, {strings.Repeat("x", 512)}, many} {
+		wantError(t, errorOf(client.Pool(ctx, "gpu", members)), leasehold.ErrInvalid)
+	}
+	for _, option := range []leasehold.Option{leasehold.WithPermits(1), leasehold.WithShared(true)} {
+		wantError(t, errorOf(client.Pool(ctx, "gpu", []string{"a"}, option)), leasehold.ErrInvalid)
+	}
+
+	granted(t)(client.Pool(ctx, "gpu", many[:4096]))
+}
