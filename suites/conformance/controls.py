@@ -94,4 +94,12 @@ CONTROLS = [
     Control("retry_follows_a_dead_agent", "frees_without_worker", "the retry gave 'busy'"),
     Control("memory_clients_exclude_each_other", "agent_per_client", "acquire gave 'held'"),
     Control("holder_is_named_after_its_program", "names_no_program", "is shown as 'leasehold"),
+    Control("pool_grants_each_member_once", "named_after_the_pool", "not named after its member"),
+    Control("expired_member_is_not_used", "uses_stale_grant", "that another process held"),
+    Control("cancellation_frees_the_member", "cancel_sends_no_release", _LEAKED),
+    Control("member_is_freed_after_agent_death", "frees_the_pool", "did not free the member"),
+    Control("detached_member_is_resumed", "resume_has_no_name", "has another name"),
+    Control("old_agent_grants_no_pool", "old_agent_is_invalid", "rejects gave 'invalid'"),
+    Control("old_agent_grants_no_pool", "accepts_any_grant", "without a member gave 'held'"),
+    Control("old_agent_grants_no_pool", "keeps_refused_grant", "was not released"),
 ]

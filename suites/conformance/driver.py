@@ -15,7 +15,7 @@ from collections.abc import Callable
 from .channel import Channel
 from .verdicts import LIMIT, Message, expect, within
 
-FEATURES = ("cancel", "close", "exceptions", "fork", "gc", "signal", "silence")
+FEATURES = ("cancel", "close", "exceptions", "fork", "gc", "pools", "signal", "silence")
 """What a driver may declare that it cannot do."""
 
 POLL = 0.25

@@ -120,6 +120,7 @@ class Hold:
 
     def __init__(self, client: Client, connection: Connection, grant: Request, ttl: float) -> None:
         self.id, self.token = grant.id, grant.answer.get("token", "0")
+        self.name, self.member = "", grant.answer.get("member")
         self.reason: str | None = None
         self.claims: Message = {}
         # A resumed hold has a second claim, `worker`, which keeps other workers off its ticket.
@@ -336,9 +337,15 @@ class Client:
         if error := request.answer.get("error"):
             if bug("error_closes_connection"):
                 connection.close()
+            if "unknown field" in request.answer["message"] and not bug("old_agent_is_invalid"):
+                error = "unsupported"
             raise Refusal("invalid" if error == "config" else error, request.answer["message"])
         if "busy" in request.answer and not bug("never_waits"):
             raise Refusal("unavailable" if bug("busy_is_unavailable") else "busy", "")
+        if "members" in fields and "member" not in request.answer and not bug("accepts_any_grant"):
+            if not bug("keeps_refused_grant"):
+                connection.ask("release", {"hold": request.id})
+            raise Refusal("unsupported", "the agent is too old for pools")
         return self._hold(connection, request, fields)
 
     def resume(self, fields: Message) -> Hold:
@@ -353,11 +360,18 @@ class Client:
         request.done.wait()
         if "busy" in request.answer:
             raise Refusal("busy", "")
-        return self._hold(connection, request, result(request))
+        hold = self._hold(connection, request, result(request))
+        if bug("resume_has_no_name"):
+            hold.name = ""
+        return hold
 
     def _hold(self, connection: Connection, grant: Request, options: Message) -> Hold:
         hold = Hold(self, connection, grant, options.get("ttl_ms", 30_000) / 1000)
-        hold.claims = {options["name"]: grant.answer.get("claim")}
+        hold.name = options["name"]
+        if "members" in options and not bug("named_after_the_pool"):
+            hold.name += f":{hold.member}"
+        claimed = options["name"] if bug("frees_the_pool") else hold.name
+        hold.claims = {claimed: grant.answer.get("claim")}
         hold.cools_until = now() + options.get("min_hold_ms", 0) / 1000
         return hold
 
@@ -388,10 +402,12 @@ class Driver:
         fields = {key: command[key] for key in command if key == "name" or key.endswith("_ms")}
         if command["kind"] == "semaphore":
             fields["permits"] = [1, command["capacity"]]
+        if command["kind"] == "pool":
+            fields["members"] = command["members"]
         is_apart = command.get("forget") or (command.get("new_client") and bug("agent_per_client"))
         client = Client(self._url) if is_apart else self._client
         hold = client.acquire(fields, self._cancelled.setdefault(number, threading.Event()))
-        answer = {"result": "held", "token": hold.token, **status(hold)}
+        answer = granted(hold)
         if command.get("forget"):
             gc.collect()
             if bug("finalizer_releases"):
@@ -412,7 +428,7 @@ class Driver:
         hold = self._holds[number] = self._client.resume(fields)
         if command.get("signal"):
             spawn(hold.refresh, lambda reason: say(lost=number))
-        return {"result": "held", "token": hold.token, **status(hold)}
+        return granted(hold)
 
     def _status(self, command: Message) -> Message:
         hold = self._holds[command["hold"]]
@@ -455,6 +471,12 @@ class Driver:
             os.write(writing, json.dumps(answer).encode())
         finally:
             os._exit(0)
+
+
+def granted(hold: Hold) -> Message:
+    """Return the answer to an `acquire` or a `resume`."""
+    grant = {"token": hold.token, "name": hold.name, "member": hold.member}
+    return {"result": "held", **grant, **status(hold)}
 
 
 def status(hold: Hold) -> Message:

@@ -725,3 +725,115 @@ async def holder_is_named_after_its_program(stage: Stage) -> None:
         shown in stage.program_names(),
         f"the holder is shown as {shown!r}, not as the driver's executable, script or main class",
     )
+
+
+@scenario(17, "mutex", "pools")
+async def pool_grants_each_member_once(stage: Stage) -> None:
+    """One pool object is acquired until no member is left. The lock `POOL` plays no part."""
+    members = ["a", "b", "c", "b"]
+    await stage.rival.acquire(stage.name)
+    await stage.rival.acquire(f"{stage.name}:a")
+
+    holds = [_request_member(stage, members) for _ in range(2)]
+    granted = sorted([await _member_of(stage, hold) for hold in holds])
+    expect(granted == ["b", "c"], f"the free members were b and c, but it got {granted}")
+    full = _request_member(stage, members, wait_ms=0)
+    require(await full.result(), "busy", "acquiring a pool without a free member")
+
+    waiter = _request_member(stage, members)
+    await asyncio.wait([waiter.answer], timeout=0.5)
+    await stage.rival.release()
+    expect(await _member_of(stage, waiter) == "a", "the waiter got a member that was held")
+
+    require(await holds[0].release(), "released", "release")
+    await stage.rival.acquire(holds[0].name, "the release did not free the member")
+    await stage.unharmed(holds[1], "the release of a member")
+
+
+def _request_member(stage: Stage, members: list[str], **options: int) -> Hold:
+    return stage.request(None, kind="pool", members=members, **options)
+
+
+async def _member_of(stage: Stage, hold: Hold) -> str:
+    """Wait for the grant of a pool. Return its member, whose full name the hold has from now on."""
+    grant = await hold.granted()
+    hold.name = f"{stage.name}:{grant['member']}"
+    expect(grant["name"] == hold.name, "the hold is not named after its member")
+    return str(grant["member"])
+
+
+@scenario(17, "mutex", "pools", "tap")
+async def expired_member_is_not_used(stage: Stage) -> None:
+    """The grant of one member expires before it arrives. The client must take the other."""
+    await stage.rival.acquire(f"{stage.name}:b")
+    stage.tap.withhold("acquire", "lost")
+    hold = _request_member(stage, ["a", "b"], max_hold_ms=2000)
+    await until(stage.tap.withheld, "the client sent no acquire")
+    await stage.rival.release()
+    await stage.rival.acquire(f"{stage.name}:a")
+
+    stage.tap.resume()
+
+    expect(await _member_of(stage, hold) == "b", "it got a member that another process held")
+
+
+@scenario(17, "mutex", "pools", "cancel", "tap", "default_ttl")
+async def cancellation_frees_the_member(stage: Stage) -> None:
+    """A wait for a pool is cancelled while its grant is in flight."""
+    stage.tap.withhold("acquire")
+    waiter = _request_member(stage, ["a"], cancellable=True)
+    await until(stage.tap.withheld, "the client sent no acquire")
+
+    await stage.driver.ask("cancel", hold=waiter.id)
+    await asyncio.wait([waiter.answer], timeout=2)
+    stage.tap.resume()
+    if (await waiter.result())["result"] == "held":
+        await waiter.release()
+
+    is_free = await stage.rival.gets(f"{stage.name}:a", stage.ttl / 3)
+    expect(is_free, "the lock of a cancelled wait was not free")
+
+
+@scenario(17, "mutex", "pools", "default_ttl")
+async def member_is_freed_after_agent_death(stage: Stage) -> None:
+    """The release through the next agent names the member, not the pool."""
+    hold = _request_member(stage, ["a"])
+    await _member_of(stage, hold)
+    await stage.kill_agent()
+    await stage.start_agent()
+    await until(lambda: _is_lost(hold), "the hold of a dead agent was not lost")
+
+    require(await hold.release(), "lost", "the release of a dead agent's hold")
+
+    expect(await stage.rival.gets(hold.name, stage.ttl / 3), "the release did not free the member")
+
+
+@scenario(17, "mutex", "pools")
+async def detached_member_is_resumed(stage: Stage) -> None:
+    """The ticket of a member is that of its mutex."""
+    hold = _request_member(stage, ["a"])
+    await _member_of(stage, hold)
+    ticket = require(await hold.detach(DETACHED), "detached", "detach")["ticket"]
+    full = _request_member(stage, ["a"], wait_ms=0)
+    require(await full.result(), "busy", "acquiring a pool whose member is detached")
+
+    resumed = stage.resume(ticket)
+
+    expect((await resumed.granted())["name"] == hold.name, "the resumed hold has another name")
+    require(await resumed.release(), "released", "the release of a resumed hold")
+    await stage.rival.acquire(hold.name, "the release of a resumed hold did not free the member")
+
+
+@scenario(17, "mutex", "pools", "tap", "default_ttl")
+async def old_agent_grants_no_pool(stage: Stage) -> None:
+    """An agent rejects the field `members`, or ignores it and grants the lock `POOL`."""
+    stage.tap.without_pools = "rejects"
+    rejected = _request_member(stage, ["a"])
+    require(await rejected.result(), "unsupported", "a pool that the agent rejects")
+
+    stage.tap.without_pools = "ignores"
+    ignored = _request_member(stage, ["a"])
+    require(await ignored.result(), "unsupported", "a grant without a member")
+
+    is_free = await stage.rival.gets(stage.name, stage.ttl / 3)
+    expect(is_free, "a grant without a member was not released")
