@@ -120,6 +120,15 @@ impl Error {
         self
     }
 
+    /// An engine has discarded a grant, and raised the store's counter. A new claim can succeed.
+    pub(crate) fn low_token() -> Error {
+        Error::unavailable(LOW_TOKEN)
+    }
+
+    pub(crate) fn is_low_token(&self) -> bool {
+        self.inner.message == LOW_TOKEN
+    }
+
     /// Shorthand for [`ErrorKind::Lost`].
     pub fn lost(message: impl Into<String>) -> Error {
         Error::new(ErrorKind::Lost, message)
@@ -283,6 +292,8 @@ impl RequestError for Error {
         Error::unavailable(OVERLOADED)
     }
 }
+
+const LOW_TOKEN: &str = "the grant had a lower token than earlier ones, as after a restore: retry";
 
 const OVERLOADED: &str = "the client is overloaded: this acquire was not sent, because the store \
     has not answered the earlier ones yet";

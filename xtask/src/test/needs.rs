@@ -67,7 +67,9 @@ pub fn of_rust_group(name: &str) -> Needs {
             &[&SQL, &[Pgbouncer]]
         }
         "many_locks" | "units" => &[&SQL, &[Pgbouncer, Redis]],
-        "database_errors" | "database_limits" | "database_settings" => &[&SQL, &[Pgbouncer]],
+        "database_errors" | "database_limits" | "database_settings" | "restores" => {
+            &[&SQL, &[Pgbouncer]]
+        }
         "deleted_records" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Pgbouncer]],
         "migrations" => &[&SQL, &[Maven, Python]],
         "doctor" => &[&SQL, &[Redis, Lua, Openssl, Sqlite]],

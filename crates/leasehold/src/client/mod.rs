@@ -276,10 +276,10 @@ impl Client {
     /// clients do not exclude each other. Includes those of a fallback database. `leasehold doctor`
     /// runs more checks.
     ///
-    /// Three warnings are added later, and logged with the `tracing` feature: when unused records
-    /// cannot be removed from the store, when `replicas=auto` has lost a replica, and when a guard
-    /// outlives [`Lock::using`], and so keeps its [end token](crate::Guard::end_token) from being
-    /// cancelled.
+    /// Four warnings are added later, and logged with the `tracing` feature: when unused records
+    /// cannot be removed from the store, when a database's tokens cannot be raised after a restore,
+    /// when `replicas=auto` has lost a replica, and when a guard outlives [`Lock::using`], and so
+    /// keeps its [end token](crate::Guard::end_token) from being cancelled.
     pub fn warnings(&self) -> Vec<String> {
         self.url_warnings
             .iter()

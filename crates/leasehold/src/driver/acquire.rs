@@ -140,21 +140,32 @@ impl Driver {
             WaitLimit::For(timeout) => (QueueMode::Wait, self.runtime.now() + timeout),
             WaitLimit::Forever => (QueueMode::Wait, Instant::FAR),
         };
-        let waits = mode == QueueMode::Wait;
 
-        let queue = if waits && lock.shares_claim() {
-            lock.queue.get_or_init(|| self.shared_queue(lock)).clone()
-        } else {
-            LockQueue::new(lock.spec.clone(), mode, self)
+        let join = || {
+            let waits = mode == QueueMode::Wait;
+
+            let queue = if waits && lock.shares_claim() {
+                lock.queue.get_or_init(|| self.shared_queue(lock)).clone()
+            } else {
+                LockQueue::new(lock.spec.clone(), mode, self)
+            };
+
+            let pending = PendingAcquire::join(self, queue, deadline, set_began_at);
+            // A set whose timeout is over still tries its remaining locks, but waits for no slot.
+            if set_began_at.is_some() && matches!(limit, WaitLimit::For(Duration::ZERO)) {
+                self.step(&pending.queue, |step| step.fail_if_without_slot());
+            }
+
+            pending
         };
 
-        let pending = PendingAcquire::join(self, queue, deadline, set_began_at);
-        // A set whose timeout is over still tries its remaining locks, but waits for no slot.
-        if set_began_at.is_some() && matches!(limit, WaitLimit::For(Duration::ZERO)) {
-            self.step(&pending.queue, |step| step.fail_if_without_slot());
+        // A waiter starts a new claim by itself after a low token.
+        let mut result = join().wait().await;
+        if matches!(&result, Err(Failed::Error(error)) if error.is_low_token()) {
+            result = join().wait().await;
         }
 
-        match pending.wait().await {
+        match result {
             Ok(hold) => Ok(Some(hold)),
             Err(Failed::Held(_)) => Ok(None),
             Err(Failed::Error(error)) => Err(self.explain_failure(error, &lock.resource)),

@@ -89,6 +89,8 @@ mod redlock;
 mod redlock_quarantine;
 #[cfg(feature = "_servers")]
 mod redlock_speed;
+#[cfg(feature = "_servers")]
+mod restores;
 mod resume;
 mod scopes;
 #[cfg(feature = "_servers")]

@@ -130,6 +130,10 @@ const WRITABLE: &str = "CONCAT(@@global.read_only) IN ('0', 'OFF')";
 /// Creates the table. Also shown to users who may not create it.
 const SCHEMA: &str = include_str!("sql/schema.sql");
 
+/// Advances the counter with a row, which `CLEAR` then removes.
+const FLOOR: &str = include_str!("sql/floor.sql");
+const CLEAR: &str = include_str!("sql/clear.sql");
+
 const TOKENS_PER_WRITE: u64 = leasehold_core::table::Tokens::PER_WRITE as u64;
 
 struct Mysql {
@@ -353,6 +357,23 @@ impl RecordStore for Mysql {
         Ok(())
     }
 
+    async fn raise_counter(&self) -> Result<u64, Error> {
+        let session = MysqlOpener::session(self.batcher.polling_link()).await?;
+        let name = floor_name();
+        let script = vec![
+            format!("SELECT {NOW} DIV {TOKENS_PER_WRITE}"),
+            fill_floor_sql(FLOOR, &name),
+            fill_floor_sql(CLEAR, &name),
+        ];
+
+        let results = session.run_script(script).await;
+        let results = results.map_err(|failure| failure.error)?;
+        match results[0].rows.first() {
+            Some(row) => Ok(column::<u64>(row, 0)? * TOKENS_PER_WRITE),
+            None => Ok(0),
+        }
+    }
+
     fn on_timeout(&self, _: &ResourceName) {
         self.batcher.scheduler.check_connections();
     }
@@ -360,6 +381,18 @@ impl RecordStore for Mysql {
     fn close(&self) {
         self.batcher.close();
     }
+}
+
+/// Returns a name that no lock has. It is unique, since several connections may advance the counter
+/// at the same time.
+fn floor_name() -> ResourceName {
+    ResourceName::reserved(&format!("{:016x}", Runtime::unique_id()))
+}
+
+/// Prepares a statement about the row that advances the counter for a script.
+fn fill_floor_sql(template: &str, name: &ResourceName) -> String {
+    let name = literals::literal(name.as_str());
+    literals::fill(template, &[("{now}", NOW), ("?", &name)])
 }
 
 /// Reads a row of `select.sql`: version, time base, current time, record and token base. Column 5,
@@ -411,6 +444,7 @@ impl Opener for MysqlOpener {
     async fn open(self: &Arc<Self>) -> Result<(Session, IoTask), Error> {
         let (conn, settings) = self.target.credentials.on_login(self.connect().await)?;
         *self.server_warnings.locked() = settings.warnings();
+        self.claims.versions.set_ordered(settings.has_one_counter);
 
         let setup_sql = self.setup_sql(&settings);
         let claims = self.claims.clone();
@@ -564,12 +598,9 @@ impl MysqlOpener {
         conn: &mut Conn,
         settings: &mut ServerSettings,
     ) -> Result<bool, MyError> {
-        // The name is unique to this call, since connections of one client may do this at the same
-        // time.
-        let reserved = ResourceName::reserved(&format!("{:016x}", Runtime::unique_id()));
+        let reserved = floor_name();
         let name = reserved.as_str();
-        conn.exec_drop(include_str!("sql/floor.sql").replace("{now}", NOW), (name,))
-            .await?;
+        conn.exec_drop(FLOOR.replace("{now}", NOW), (name,)).await?;
 
         let create = Statement::create(&reserved, "1", "");
         let mut version = write_and_verify(conn, &create).await?;
@@ -582,8 +613,7 @@ impl MysqlOpener {
             settings.returns_writes = lone_write::is_supported(conn, &create).await?;
         }
 
-        conn.exec_drop(include_str!("sql/clear.sql"), (name,))
-            .await?;
+        conn.exec_drop(CLEAR, (name,)).await?;
         Ok(version.is_some())
     }
 }

@@ -16,6 +16,12 @@ pub(super) fn is_vitess(version: &str) -> bool {
     version.contains("-Vitess") || version.contains("-PlanetScale")
 }
 
+/// True if `version` is that of a product whose servers may each draw their own auto-increment numbers.
+pub(super) fn is_distributed(version: &str) -> bool {
+    let marks = ["-TiDB-", "-OceanBase", "-TDDL-", "-PXC-"];
+    is_vitess(version) || marks.iter().any(|mark| version.contains(mark))
+}
+
 /// True if the server is TiDB, and the lock table lacks `AUTO_ID_CACHE=1`.
 pub(super) async fn has_counter_per_server(
     conn: &mut Conn,

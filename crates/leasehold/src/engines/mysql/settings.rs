@@ -35,6 +35,8 @@ pub(super) struct ServerSettings {
     pub(super) skips_locked_rows: bool,
     /// True on TiDB if the lock table lacks `AUTO_ID_CACHE=1`.
     pub(super) has_counter_per_server: bool,
+    /// True if a later write certainly draws a higher version, whichever client makes it.
+    pub(super) has_one_counter: bool,
 }
 
 impl ServerSettings {
@@ -43,17 +45,19 @@ impl ServerSettings {
         address: SocketAddr,
     ) -> Result<ServerSettings, MyError> {
         let sql = format!(
-            "SELECT {WRITABLE}, CURRENT_USER(), @@max_allowed_packet, @@innodb_autoinc_lock_mode = 0, VERSION()"
+            "SELECT {WRITABLE}, CURRENT_USER(), @@max_allowed_packet, @@innodb_autoinc_lock_mode = 0, VERSION(), @@auto_increment_increment = 1"
         );
         let row = conn.query_first(sql).await?;
-        let (is_writable, user, server_limit, writes_lock_table, version) =
-            row.unwrap_or((true, String::new(), usize::MAX, false, String::new()));
+        let (is_writable, user, server_limit, writes_lock_table, version, has_step_of_one) =
+            row.unwrap_or((true, String::new(), usize::MAX, false, String::new(), false));
         let is_mariadb = version.contains("MariaDB");
 
         // The URL can give the driver a limit of its own.
         let driver_limit = conn.opts().max_allowed_packet().unwrap_or(usize::MAX);
         let max_packet = driver_limit.min(server_limit);
         let is_galera = is_galera(conn).await?;
+        // The writers of a cluster, as in Group Replication, each draw every n-th number.
+        let has_one_counter = has_step_of_one && !is_galera && !products::is_distributed(&version);
         let has_counter_per_server = products::has_counter_per_server(conn, &version).await?;
         Ok(ServerSettings {
             address,
@@ -66,6 +70,7 @@ impl ServerSettings {
             returns_writes: is_mariadb && !is_galera,
             skips_locked_rows: skips_locked_rows(conn).await?,
             has_counter_per_server,
+            has_one_counter,
         })
     }
 

@@ -319,6 +319,17 @@ impl RecordStore for Postgres {
             .map(drop)
     }
 
+    async fn raise_counter(&self) -> Result<u64, Error> {
+        let session = self.batcher.polling_link().session().await?;
+        let rows = session.query(&session.sql.raise_and_read, &[]).await;
+        let rows = rows.map_err(|error| errors::statement_error(error, &session.sql))?;
+
+        let version: i64 = statements::only_row(&rows)?
+            .try_get(0)
+            .map_err(column_error)?;
+        Ok(version.cast_unsigned())
+    }
+
     fn on_timeout(&self, _: &ResourceName) {
         self.batcher.scheduler.check_connections();
     }
@@ -650,6 +661,8 @@ impl PgOpener {
 
         self.schemas.get_or_init(|| schemas.unwrap_or_default());
         self.version.get_or_init(|| session.version.clone());
+        let is_standard = products::unsupported_product(&session.version).is_none();
+        self.claims.versions.set_ordered(is_standard);
         self.is_direct.store(is_direct, Ordering::Release);
         if is_direct {
             session.set_direct();

@@ -127,6 +127,8 @@ pub(super) struct Sql {
     pub(super) unprepared: [String; 10],
     /// Advances the token sequence to the server's clock.
     pub(super) raise_sequence: String,
+    /// Like `raise_sequence`, as one statement for a connection that is in use.
+    pub(super) raise_and_read: String,
     /// Fails unless a claim holds its lock.
     pub(super) check_hold: String,
     pub(super) schema_name: String,
@@ -188,6 +190,7 @@ impl Sql {
                 include_str!("alone.sql"),
                 include_str!("floor.sql")
             )),
+            raise_and_read: fill(include_str!("raise.sql")),
             check_hold: fill(include_str!("holds.sql")),
             schema_name: schema.to_owned(),
             schema_ddl: fill(include_str!("schema.sql")),

@@ -6,6 +6,7 @@ mod open_claim;
 mod open_locks;
 mod recent_locks;
 mod requests;
+mod seen_versions;
 mod uncontended;
 mod waiter;
 
@@ -20,9 +21,10 @@ use super::store::Notification;
 use crate::engine::{Event, EventSender};
 use crate::runtime::{Runtime, Unpoisoned};
 use activity::Activity;
-use leasehold_core::{ClaimId, Instant, PermitRequest, ResourceName};
+use leasehold_core::{ClaimId, Grant, Instant, PermitRequest, ResourceName};
 use open_locks::OpenLocks;
 use rustc_hash::FxHashMap;
+use seen_versions::SeenVersions;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -31,6 +33,7 @@ use std::time::Duration;
 pub(crate) struct Claims {
     pub(crate) events: EventSender,
     pub(crate) activity: Arc<Activity>,
+    pub(crate) versions: Arc<SeenVersions>,
     runtime: Runtime,
     open: Arc<Mutex<FxHashMap<ClaimId, OpenClaim>>>,
     locks: Arc<Mutex<OpenLocks>>,
@@ -41,6 +44,7 @@ impl Claims {
         Claims {
             events,
             activity: Arc::new(Activity::new(runtime)),
+            versions: Arc::default(),
             runtime: runtime.clone(),
             open: Arc::default(),
             locks: Arc::default(),
@@ -51,7 +55,8 @@ impl Claims {
     pub(crate) fn register(&self, claim: ClaimId, name: &ResourceName, want: PermitRequest) {
         self.open().entry(claim).or_insert_with(|| {
             self.locks().add_claim(name, claim);
-            OpenClaim::new(name.clone(), want, self.runtime.now())
+            let min_token = self.versions.min_token();
+            OpenClaim::new(name.clone(), want, self.runtime.now(), min_token)
         });
     }
 
@@ -90,6 +95,12 @@ impl Claims {
         self.open()
             .get(&claim)
             .is_some_and(|open| !open.is_granted())
+    }
+
+    /// Returns the version that this client had seen before the claim, if the grant's token is lower.
+    pub(crate) fn version_above(&self, grant: &Grant) -> Option<u64> {
+        let min_token = self.open().get(&grant.claim)?.min_token;
+        (grant.token.counter() < min_token).then_some(min_token)
     }
 
     /// `None` if the claim is not open.
@@ -154,8 +165,13 @@ impl Claims {
             return;
         };
 
-        // After an extension, no reply follows that would report this grant.
         if let Event::Granted(grant) = &event {
+            // The engine handles a low token when it finds that in a reply.
+            if self.version_above(grant).is_some() {
+                return self.events.send(Event::AskAgain(grant.claim));
+            }
+
+            // After an extension, no reply follows that would report this grant.
             self.on_waiter_event(grant.claim, WaiterEvent::Pushed(self.runtime.now()));
         }
         self.events.send(event);

@@ -10,6 +10,8 @@ pub(crate) struct OpenClaim {
     pub(super) name: ResourceName,
     pub(super) arrived_at: Instant,
     pub(crate) want: PermitRequest,
+    /// The highest version that its client had seen before its first request, or 0.
+    pub(crate) min_token: u64,
     state: WaiterState,
     pub(crate) foreign_queue: ForeignQueue,
     known_record: Option<KnownRecord>,
@@ -45,11 +47,17 @@ enum KnownRecord {
 }
 
 impl OpenClaim {
-    pub(super) fn new(name: ResourceName, want: PermitRequest, arrived_at: Instant) -> OpenClaim {
+    pub(super) fn new(
+        name: ResourceName,
+        want: PermitRequest,
+        arrived_at: Instant,
+        min_token: u64,
+    ) -> OpenClaim {
         OpenClaim {
             name,
             arrived_at,
             want,
+            min_token,
             state: WaiterState::New,
             foreign_queue: ForeignQueue::Absent,
             known_record: None,

@@ -22,6 +22,7 @@ mod hand_off;
 mod list;
 mod list_pages;
 mod locks;
+mod low_tokens;
 mod pauses;
 mod poller;
 mod step;
@@ -50,6 +51,7 @@ use leasehold_core::{
     ClaimId, ClaimReply, Durability, Instant, RenewReply, RequestError, ResourceName,
 };
 use locks::Locks;
+use low_tokens::LowTokens;
 use poller::Poller;
 use std::collections::HashMap;
 use std::fmt;
@@ -75,6 +77,7 @@ struct Shared {
     /// Polls for the grants of waiters that the store does not notify.
     poller: Poller,
     backlog: Backlog,
+    low_tokens: LowTokens,
     /// True while a probe checks whether the connection still responds.
     is_probing: AtomicBool,
 }
@@ -111,6 +114,7 @@ impl RecordEngine {
             sweeper,
             poller,
             backlog: Backlog::default(),
+            low_tokens: LowTokens::default(),
             is_probing: Default::default(),
         };
 
@@ -272,6 +276,7 @@ impl Engine for RecordEngine {
     fn warnings(&self) -> Vec<String> {
         let mut warnings = self.shared.locks.store.warnings();
         warnings.extend(self.shared.sweeper.warning());
+        warnings.extend(self.shared.low_tokens.warning());
         warnings
     }
 
@@ -337,7 +342,7 @@ impl Shared {
             let replies = self.execute(&requests).await;
             is_store_up = replies.iter().any(is_success);
             for (request, reply) in requests.drain(..replies.len()).zip(replies) {
-                self.confirm_and_reply(request, reply);
+                self.check_token_and_reply(request, reply);
             }
         }
 
@@ -441,6 +446,26 @@ impl Shared {
         }
 
         None
+    }
+
+    /// Sends a reply, but first raises the store's counter if it grants a low token.
+    fn check_token_and_reply(self: &Arc<Self>, request: Request, reply: Reply) {
+        let Reply::Claim(Ok(ClaimReply::Granted(grant))) = reply else {
+            return self.confirm_and_reply(request, reply);
+        };
+        let Some(seen) = self.locks.claims.version_above(&grant) else {
+            return self.confirm_and_reply(request, reply);
+        };
+
+        // A task of its own does not delay this lock's next request, which may be a renewal.
+        let shared = Arc::clone(self);
+        self.locks.runtime.spawn(async move {
+            let resolving = shared
+                .low_tokens
+                .resolve(&shared.locks, &request, grant, seen);
+            let reply = resolving.await;
+            shared.confirm_and_reply(request, reply);
+        });
     }
 
     /// Sends a reply, once a grant is as durable as the request requires.

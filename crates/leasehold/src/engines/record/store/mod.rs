@@ -184,6 +184,12 @@ pub(crate) trait RecordStore: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Advances the counter of versions to the server's clock, and returns a version that all later
+    /// writes exceed. Only a store that reports its versions as ordered needs this.
+    async fn raise_counter(&self) -> Result<u64, Error> {
+        Ok(0)
+    }
+
     /// Called when a request has timed out: the connection may be dead.
     fn on_timeout(&self, name: &ResourceName);
 

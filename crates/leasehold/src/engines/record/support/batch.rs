@@ -242,7 +242,7 @@ impl<D: BatchDatabase> Batcher<D> {
 
             self.dispatch();
             statement = match response.await.map_err(|_| Error::unanswered())? {
-                Response::Executed(result) => return result,
+                Response::Executed(result) => return self.observe(result),
                 Response::Skipped(statement) => statement,
             };
 
@@ -295,9 +295,13 @@ impl<D: BatchDatabase> Batcher<D> {
 
         self.dispatch();
         match response.await.map_err(|_| Error::unanswered())? {
-            Response::Executed(result) => result.map(Some),
+            Response::Executed(result) => self.observe(result).map(Some),
             Response::Skipped(_) => Ok(None),
         }
+    }
+
+    fn observe(&self, result: Result<Write, Error>) -> Result<Write, Error> {
+        result.inspect(|write| self.claims.versions.observe(write))
     }
 
     /// Keeps the claims for a locked row from filling the client's window.
