@@ -123,3 +123,39 @@ async fn mysql_with_several_writers_accepts_a_lower_token() {
     assert!(next_token(&client).await < before);
     assert_eq!(client.warnings(), [""; 0]);
 }
+
+/// `query` executes SQL as an administrator.
+async fn assert_error_repairs_tokens(url: &str, drop_sql: &str, query: impl Fn(&str)) {
+    let before = next_token(&Client::connect(url).await.unwrap()).await;
+    // This client has seen no token, so only the SQL can raise its next one.
+    let client = Client::connect(url).await.unwrap();
+    query(drop_sql);
+
+    let error = client.mutex("a").unwrap().try_acquire().await.unwrap_err();
+    let message = error.to_string();
+    assert!(
+        message.contains("any new client or `leasehold doctor` creates"),
+        "{message}"
+    );
+    query(message.split_once("runs:\n").unwrap().1);
+
+    assert!(next_token(&client).await > before);
+}
+
+#[tokio::test]
+async fn postgres_sql_for_dropped_tables_raises_tokens() {
+    let server = PostgresServer::start();
+    let query = |sql: &str| drop(server.query(sql));
+
+    assert_error_repairs_tokens(&server.url(), "DROP SCHEMA leasehold CASCADE", query).await;
+}
+
+#[tokio::test]
+async fn mysql_sql_for_a_dropped_table_raises_tokens() {
+    let server = start_mysql(&[]);
+    server.query("CREATE USER app; GRANT ALL ON leasehold.* TO app");
+    let url = server.url("leasehold").replace("root@", "app@");
+    let query = |sql: &str| drop(server.query(sql));
+
+    assert_error_repairs_tokens(&url, "DROP TABLE leasehold.leasehold_lock", query).await;
+}

@@ -3,14 +3,15 @@
 //! `StoreUrl` first takes the options that all stores share, including those that relax TLS. This
 //! file reads MySQL's own options, and leaves the rest to the driver.
 
-use super::SCHEMA;
 #[cfg(feature = "tls")]
 use super::tls::Tls;
+use super::{CLEAR, FLOOR, SCHEMA, fill_floor_sql};
 use crate::engines::record::support::statements::one_line;
 use crate::error::Error;
 use crate::net::Verify;
 use crate::url::settings::{StoreUrl, decode, format_address, host_and_port};
 use crate::url::{CredentialSource, invalid_option, unknown_option};
+use leasehold_core::ResourceName;
 use mysql_async::{Conn, Opts, OptsBuilder, UrlError};
 use percent_encoding::percent_decode_str;
 use std::time::Duration;
@@ -188,8 +189,12 @@ impl Target {
         // The server treats a backslash as an escape character.
         let [name, host] = [name, host].map(|text| text.replace('\\', "\\\\").replace('\'', "''"));
 
+        // A new table would start its tokens at 1.
+        let row = ResourceName::reserved("floor");
+        let [floor, clear] = [FLOOR, CLEAR].map(|sql| one_line(&fill_floor_sql(sql, &row)));
+
         format!(
-            "USE `{database}`; {} GRANT {privileges} ON leasehold_lock TO '{name}'@'{host}';",
+            "USE `{database}`; {} {floor}; {clear}; GRANT {privileges} ON leasehold_lock TO '{name}'@'{host}';",
             one_line(SCHEMA),
         )
     }

@@ -66,7 +66,7 @@ pub(super) fn statement_error(code: u16, setup_sql: &str) -> Error {
         }
         1820 => Error::permission("the user's password has expired"),
         1046 | 1049 | NO_SUCH_TABLE => {
-            let message = "the table is missing; if its database was reset, keep locks in a database of their own";
+            let message = "the table is missing: any new client or `leasehold doctor` creates it, if its user may; if its database was reset, keep locks in a database of their own";
             Error::config(message).with_fix_sql(setup_sql)
         }
         1665 => Error::config("locks do not work with binlog_format = STATEMENT")

@@ -15,7 +15,9 @@ pub(super) fn to_error(code: &str, server: &str, sql: &Sql) -> Error {
     match (class, code) {
         // Permanent errors, which a person must fix.
         (_, "42P01" | "3F000") => {
-            Error::config("the tables are missing").with_fix_sql(sql.setup_sql())
+            // A connected client does not create them, which could break a restore that is running.
+            let message = "the tables are missing: any new client or `leasehold doctor` creates them, if its user may";
+            Error::config(message).with_fix_sql(sql.setup_sql())
         }
         (_, "42501") => Error::permission("the user lacks a privilege").with_fix_sql(&*sql.grants),
         (_, "22P05" | "22021") => Error::config(

@@ -134,6 +134,7 @@ pub(super) struct Sql {
     pub(super) schema_name: String,
     schema_ddl: String,
     tables_ddl: String,
+    floor: String,
     /// Grants the user the privileges that it needs, on one line.
     pub(super) grants: String,
     /// Like `grants`, for a read-only client.
@@ -195,6 +196,7 @@ impl Sql {
             schema_name: schema.to_owned(),
             schema_ddl: fill(include_str!("schema.sql")),
             tables_ddl: fill(include_str!("tables.sql")),
+            floor: fill(include_str!("floor.sql")),
             grants: for_user(include_str!("grants.sql")),
             read_grants: for_user(include_str!("read_grants.sql")),
         }
@@ -202,7 +204,7 @@ impl Sql {
 
     /// The SQL that an administrator runs so that the user can use locks.
     pub(super) fn setup_sql(&self) -> String {
-        format!("{} {}", self.ddl(), self.grants)
+        format!("{} {} {}", self.ddl(), one_line(&self.floor), self.grants)
     }
 
     /// Creates the schema and the tables, on one line.
