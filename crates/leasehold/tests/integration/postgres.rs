@@ -630,3 +630,23 @@ async fn metric_counts_waiters_outside_the_queue() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
+
+/// Before version 17, the queue has a fixed size of 8 GB, so a trigger raises its error.
+#[tokio::test]
+async fn release_is_retried_while_the_notify_queue_is_full() {
+    let server = PostgresServer::start();
+    let client = Client::connect(&server.url()).await.unwrap();
+    let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(120));
+    let guard = lock.acquire().await.unwrap();
+    server.query(
+        "CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+           RAISE program_limit_exceeded USING MESSAGE = 'too many notifications in the NOTIFY queue'; END $$; \
+         CREATE TRIGGER fail BEFORE UPDATE ON leasehold.lock FOR EACH ROW EXECUTE FUNCTION fail()",
+    );
+
+    let error = guard.release().await.unwrap_err();
+    server.query("DROP TRIGGER fail ON leasehold.lock");
+
+    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
+    acquire(&client, "a").await.release().await.unwrap();
+}

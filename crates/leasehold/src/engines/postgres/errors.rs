@@ -50,7 +50,19 @@ fn server_error(server: &str, error: PgError, sql: &Sql) -> Error {
             .caused_by(error)
             .with_unknown_outcome();
     };
+
+    if is_full_notify_queue(&response) {
+        return Error::unavailable(format!(
+            "{server} has a full NOTIFY queue: end the long transaction of a session that listens"
+        ))
+        .caused_by(response);
+    }
     error_codes::to_error(response.code().code(), server, sql).caused_by(response)
+}
+
+/// This error shares its code with fixed limits, but passes. Its translations keep the word `NOTIFY`.
+fn is_full_notify_queue(response: &DbError) -> bool {
+    *response.code() == SqlState::PROGRAM_LIMIT_EXCEEDED && response.message().contains("NOTIFY")
 }
 
 /// True if the statement lost against a concurrent one, and has written nothing.
