@@ -405,3 +405,25 @@ async fn waiter_joins_a_large_record() {
 
     assert!(waiting.await.unwrap() > token);
 }
+
+#[tokio::test]
+async fn closed_clients_leave_no_aborted_connection() {
+    let server = start_server();
+    server.query("CREATE USER app; GRANT ALL ON app.* TO app");
+
+    for _ in 0..10 {
+        let url = app_url(&server).replace("root@", "app@");
+        let client = Client::connect(&url).await.unwrap();
+        acquire(&client, "a").await.release().await.unwrap();
+        client.shutdown().await;
+    }
+    let sessions = "SELECT id FROM information_schema.processlist WHERE user = 'app'";
+    while !server.query(sessions).is_empty() {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+
+    // A client does not wait for a server that has stalled.
+    let status = server.query("SHOW GLOBAL STATUS LIKE 'Aborted_clients'");
+    let aborted: u32 = status[0].split_once('\t').unwrap().1.parse().unwrap();
+    assert!(aborted <= 1, "{aborted} of 10");
+}

@@ -22,6 +22,7 @@ mod outcome;
 mod page;
 mod products;
 mod put;
+mod quit;
 mod session;
 mod settings;
 #[cfg(target_os = "linux")]
@@ -44,11 +45,13 @@ use crate::runtime::{Runtime, Unpoisoned};
 use crate::url::CredentialSource;
 use async_trait::async_trait;
 use config::Target;
+use futures_util::future::join_all;
 use leasehold_core::table::Edit;
 use leasehold_core::{Instant, ResourceName};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error as MyError, OptsBuilder, Row, Value, from_row_opt};
 use put::Texts;
+use quit::QuitOnDrop;
 use session::{IDLE_TIMEOUT, Session};
 use settings::ServerSettings;
 use std::io::ErrorKind as IoErrorKind;
@@ -378,6 +381,11 @@ impl RecordStore for Mysql {
         self.batcher.scheduler.check_connections();
     }
 
+    async fn clean_up(&self) {
+        let sessions = self.batcher.open_sessions();
+        join_all(sessions.iter().map(|session| session.drain())).await;
+    }
+
     fn close(&self) {
         self.batcher.close();
     }
@@ -498,7 +506,7 @@ impl MysqlOpener {
     }
 
     /// Connects to the host's first address that responds and accepts writes.
-    async fn connect(&self) -> Result<(Conn, ServerSettings), Error> {
+    async fn connect(&self) -> Result<(QuitOnDrop, ServerSettings), Error> {
         let options = &self.target.current_options().await;
         let endpoint = &self.target.endpoint;
         let addresses =
@@ -509,7 +517,8 @@ impl MysqlOpener {
             let options = OptsBuilder::from_opts(options.clone());
             let options = options.resolved_ips(Some(vec![address.ip()]));
             let to_error = |error| errors::connect_error(error, &self.target);
-            let mut conn = self.target.connect(options).await.map_err(to_error)?;
+            let conn = self.target.connect(options).await.map_err(to_error)?;
+            let mut conn = QuitOnDrop::new(conn);
             #[cfg(target_os = "linux")]
             socket::limit_retransmissions(&conn, address);
 

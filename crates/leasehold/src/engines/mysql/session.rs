@@ -1,6 +1,7 @@
 //! One connection, which executes one prepared statement or one script at a time.
 
 use super::errors;
+use super::quit::QuitOnDrop;
 use super::settings::ServerSettings;
 use crate::engines::record::support::link::IoTask;
 use crate::error::Error;
@@ -8,9 +9,10 @@ use crate::runtime::{Runtime, Unpoisoned};
 use futures_util::future::{Either, select};
 use leasehold_core::Instant;
 use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Error as MyError, Params, Row, Value};
+use mysql_async::{Error as MyError, Params, Row, Value};
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -24,10 +26,14 @@ const PING_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a connection is idle before its socket is watched. A busy one thus pays nothing for that.
 const WATCH_DELAY: Duration = Duration::from_secs(1);
 
+/// How long a close waits for a statement in flight, if the server has responded that recently too.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
+
 /// A handle to a connection.
 pub(super) struct Session {
     pub(super) settings: ServerSettings,
     requests: mpsc::UnboundedSender<Request>,
+    queries_sent: AtomicU64,
     /// When the server last responded, by a clock that counts suspend. It is in the far future while
     /// `IDLE_TIMEOUT` does not apply.
     last_used: Arc<Mutex<Instant>>,
@@ -55,6 +61,8 @@ enum Query {
     Prepared(String, Vec<Value>),
     Script(Vec<String>),
     Ping,
+    /// Sends nothing, and completes after the queries before it.
+    Barrier,
 }
 
 /// An upper bound on the bytes that frame a request, and each of its statements or values.
@@ -74,7 +82,7 @@ impl Query {
             Query::Script(statements) => {
                 statements.iter().map(|sql| FRAMING_SIZE + sql.len()).sum()
             }
-            Query::Ping => 0,
+            Query::Ping | Query::Barrier => 0,
         };
         FRAMING_SIZE + content
     }
@@ -84,7 +92,7 @@ impl Session {
     /// Returns the handle, and the task that serves it until the connection becomes unusable. That
     /// task sends no pings while `needs_pings` is false.
     pub(super) fn new(
-        conn: Conn,
+        conn: QuitOnDrop,
         settings: ServerSettings,
         setup_sql: String,
         needs_pings: impl Fn() -> bool + Send + 'static,
@@ -104,6 +112,7 @@ impl Session {
             Session {
                 settings,
                 requests,
+                queries_sent: AtomicU64::new(0),
                 last_used,
                 runtime: runtime.clone(),
             },
@@ -135,6 +144,27 @@ impl Session {
         self.send(Query::Ping).await.is_ok()
     }
 
+    /// Waits briefly for the statements in flight, such as a sweep's, unless the server is silent. It
+    /// logs a connection as aborted if it cannot deliver a response.
+    pub(super) async fn drain(&self) {
+        let now = self.runtime.now();
+        let last_used = *self.last_used.locked();
+        if (now.before(DRAIN_TIMEOUT)..=now).contains(&last_used) {
+            Runtime::timeout(DRAIN_TIMEOUT, self.wait_until_idle()).await;
+        }
+    }
+
+    async fn wait_until_idle(&self) {
+        // The caller of one query may follow it with another.
+        loop {
+            let with_barrier = self.queries_sent.load(Ordering::Relaxed) + 1;
+            let is_open = self.send(Query::Barrier).await.is_ok();
+            if !is_open || self.queries_sent.load(Ordering::Relaxed) == with_barrier {
+                return;
+            }
+        }
+    }
+
     /// A query that was sent runs to completion even if the caller gives up, since other locks
     /// share the connection.
     async fn send(&self, query: Query) -> Results {
@@ -150,6 +180,7 @@ impl Session {
             )));
         }
 
+        self.queries_sent.fetch_add(1, Ordering::Relaxed);
         let (reply, response) = oneshot::channel();
         self.requests
             .send((query, reply))
@@ -161,7 +192,7 @@ impl Session {
 }
 
 struct Connection {
-    conn: Conn,
+    conn: QuitOnDrop,
     #[cfg_attr(
         not(target_os = "linux"),
         allow(dead_code, reason = "only Linux watches the socket")
@@ -277,6 +308,7 @@ impl Connection {
             }
             Query::Script(statements) => self.execute_script(&statements, &mut results).await,
             Query::Ping => self.conn.ping().await,
+            Query::Barrier => Ok(()),
         };
 
         let is_usable = !outcome.as_ref().is_err_and(errors::needs_reconnect);
@@ -351,7 +383,7 @@ mod tests {
         let runtime = Runtime::with_thread("session").unwrap();
         let address = SocketAddr::from(([127, 0, 0, 1], server.port()));
         let url = server.url("mysql") + "?prefer_socket=false";
-        let mut conn = Conn::from_url(url).await.unwrap();
+        let mut conn = QuitOnDrop::new(mysql_async::Conn::from_url(url).await.unwrap());
         let settings = ServerSettings::read(&mut conn, address).await.unwrap();
         conn.query_drop("SET SESSION wait_timeout = 4")
             .await

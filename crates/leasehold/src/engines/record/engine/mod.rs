@@ -43,7 +43,7 @@ use crate::engines::record::claims::{Claims, ForeignQueue, WaiterEvent};
 use crate::engines::record::pacing::is_waiting_claim;
 use crate::engines::record::store::RecordStore;
 use crate::error::Error;
-use crate::runtime::Unpoisoned;
+use crate::runtime::{Runtime, Unpoisoned};
 use backlog::Backlog;
 use futures_util::future::join;
 use leasehold_core::access::{AccessReply, AccessRequest};
@@ -324,6 +324,8 @@ impl Engine for RecordEngine {
                     .timeout_at(runtime.now() + RESPONSE_TIMEOUT, clean_up)
                     .await;
                 shared.locks.store.close();
+                // Let the connections' tasks end before the process does, so that MySQL's can quit.
+                Runtime::yield_now().await;
             });
             // If that thread is gone, so are the connections.
             closing.await;

@@ -188,6 +188,10 @@ impl Sweeper {
             max_scanned: MAX_SCANNED,
         };
         let page = locks.store.list(request).await?;
+        // The connections are about to close, which would interrupt any further request.
+        if self.is_stopped.load(Ordering::Relaxed) {
+            return Ok(SweptPage::default());
+        }
 
         let removed = self
             .remove_old(locks, &page.records, &mut sizes.removal)

@@ -179,6 +179,10 @@ impl<D: BatchDatabase> Batcher<D> {
         }
     }
 
+    pub(crate) fn open_sessions(&self) -> Vec<Arc<D::Session>> {
+        self.links.open_sessions()
+    }
+
     pub(crate) fn close(&self) {
         self.links.close();
     }

@@ -249,6 +249,15 @@ impl<O: Opener> Links<O> {
         self.links[index].get().is_some_and(Link::is_open)
     }
 
+    pub(super) fn open_sessions(&self) -> Vec<Arc<O::Session>> {
+        let session_of = |link: &Link<O::Session>| match &*link.state.borrow() {
+            State::Up(session) => Some(Arc::clone(session)),
+            State::Opening | State::Down(_) => None,
+        };
+        let links = self.links.iter().filter_map(OnceLock::get);
+        links.filter_map(session_of).collect()
+    }
+
     pub(super) fn close(&self) {
         self.links
             .iter()
