@@ -192,13 +192,32 @@ impl Checker<'_> {
             .filter(|period| period.start <= wait.end)
         {
             let idle = period.start.saturating_sub(free_since);
-            if idle > self.max_hand_off_time() && !is_lock_set(attempt) {
+            let limit = self.max_hand_off_time() + self.standstill_delay(attempt, free_since);
+            if idle > limit && !is_lock_set(attempt) {
                 let details = format!("waited {idle:.1?} for a lock that should be free");
                 return Some((period.start, details));
             }
             free_since = free_since.max(period.end);
         }
         None
+    }
+
+    /// How much later than usual a waiter for this attempt's lock may poll at `at`: a twentieth of the
+    /// longest wait so far, up to 500 ms. See `docs/stores/mysql.md`.
+    fn standstill_delay(&self, attempt: &Attempt, at: Duration) -> Duration {
+        if !self.scenario.is_polled {
+            return Duration::ZERO;
+        }
+
+        let waits = self
+            .contenders(attempt)
+            .chain([attempt])
+            .filter_map(|waiter| self.wait_period(waiter));
+        let longest = waits
+            .filter(|wait| at <= wait.end)
+            .map(|wait| at.saturating_sub(wait.start))
+            .max();
+        (longest.unwrap_or_default() / 20).min(SECOND / 2)
     }
 
     /// Checks the bound from "Many waiters" in `docs/reference/timing.md`.
