@@ -73,6 +73,8 @@ pub(super) struct ClaimEntry {
     pub(super) started_at: Instant,
     pub(super) slot: ClaimSlot,
     pub(super) wait: WaitStage,
+    /// When its next task times out, as far as the engine knows.
+    pub(super) wait_deadline: Instant,
     /// When its last task gave up in the store's queue.
     pub(super) abandoned_at: Option<Instant>,
     /// The hold of the task that currently uses this claim.
@@ -349,6 +351,7 @@ impl QueueStep<'_> {
         }
 
         self.report_slot_waits();
+        self.publish_wait_deadline();
         self.publish_deadlines();
         self.schedule_timers();
     }
@@ -381,6 +384,7 @@ impl QueueStep<'_> {
             slot,
             started_at: now,
             wait: WaitStage::Unanswered,
+            wait_deadline: Instant::FAR,
             abandoned_at: None,
             hold: None,
             near_max_hold: None,

@@ -215,6 +215,11 @@ pub trait Engine: Send + Sync + fmt::Debug {
         BY_CLAIM_TIMEOUT
     }
 
+    /// Tells when the next task of a queued claim times out, so that an engine that polls for its
+    /// grant does so in time. As in [`Engine::send`], the driver holds the mutex of the claim's queue.
+    #[doc(hidden)]
+    fn set_wait_deadline(&self, _claim: ClaimId, _deadline: Instant) {}
+
     /// True if locks can move to another store, which does not know their cooldowns.
     #[doc(hidden)]
     fn can_switch_stores(&self) -> bool {

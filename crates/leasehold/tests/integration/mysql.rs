@@ -427,3 +427,28 @@ async fn closed_clients_leave_no_aborted_connection() {
     let aborted: u32 = status[0].split_once('\t').unwrap().1.parse().unwrap();
     assert!(aborted <= 1, "{aborted} of 10");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn standby_sends_at_most_six_statements_per_second() {
+    let server = start_server();
+    let holder = Client::connect(&app_url(&server)).await.unwrap();
+    let standby = Client::connect(&app_url(&server)).await.unwrap();
+    let lock = holder.mutex("a").unwrap().ttl(Duration::from_secs(600));
+    let held = lock.acquire().await.unwrap();
+    let waiting = tokio::spawn(async move { acquire(&standby, "a").await.release().await });
+    let statements = || -> f64 {
+        let status = server.query("SHOW GLOBAL STATUS LIKE 'Questions'");
+        status[0].split_once('\t').unwrap().1.parse().unwrap()
+    };
+
+    // The interval reaches its maximum after 10 s.
+    tokio::time::sleep(Duration::from_secs(11)).await;
+    let start = std::time::Instant::now();
+    let before = statements();
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    let rate = (statements() - before) / start.elapsed().as_secs_f64();
+
+    assert!(rate <= 6.0, "{rate:.1} statements per second");
+    held.release().await.unwrap();
+    waiting.await.unwrap().unwrap();
+}

@@ -16,6 +16,7 @@ mod overloaded_locks;
 mod pacing;
 mod planned_failover;
 mod redis;
+mod standbys;
 mod workloads;
 
 use crate::support::{

@@ -361,6 +361,13 @@ impl Engine for FallbackEngine {
         self.shared.second.get()?.wake()
     }
 
+    fn set_wait_deadline(&self, claim: ClaimId, deadline: Instant) {
+        let sent = self.shared.state().claims.get(&claim).copied();
+        if let Some(store) = sent.and_then(|sent| self.shared.store(sent.store)) {
+            store.set_wait_deadline(claim, deadline);
+        }
+    }
+
     fn can_switch_stores(&self) -> bool {
         true
     }

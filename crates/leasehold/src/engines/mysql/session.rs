@@ -329,7 +329,8 @@ impl Connection {
         statements: &[String],
         results: &mut Vec<QueryResult>,
     ) -> Result<(), MyError> {
-        if self.multi_statement {
+        // A lone statement, such as a poll, needs no second one to prove its result.
+        if self.multi_statement && statements.len() > 1 {
             match self.execute_multi_statement(statements, results).await {
                 Err(error) if results.is_empty() && errors::rejects_multi_statement(&error) => {
                     self.multi_statement = false;

@@ -86,6 +86,18 @@ impl Claims {
         }
     }
 
+    /// Records when the next task of a claim times out, and returns the name of its lock.
+    pub(crate) fn set_wait_deadline(
+        &self,
+        claim: ClaimId,
+        deadline: Instant,
+    ) -> Option<ResourceName> {
+        let mut claims = self.open();
+        let open = claims.get_mut(&claim)?;
+        open.wait_deadline = deadline;
+        Some(open.name.clone())
+    }
+
     pub(crate) fn contains(&self, claim: ClaimId) -> bool {
         self.open().contains_key(&claim)
     }

@@ -12,6 +12,8 @@ pub(crate) struct OpenClaim {
     pub(crate) want: PermitRequest,
     /// The highest version that its client had seen before its first request, or 0.
     pub(crate) min_token: u64,
+    /// When the next of its tasks times out.
+    pub(crate) wait_deadline: Instant,
     state: WaiterState,
     pub(crate) foreign_queue: ForeignQueue,
     known_record: Option<KnownRecord>,
@@ -58,6 +60,7 @@ impl OpenClaim {
             arrived_at,
             want,
             min_token,
+            wait_deadline: Instant::FAR,
             state: WaiterState::New,
             foreign_queue: ForeignQueue::Absent,
             known_record: None,

@@ -222,6 +222,13 @@ impl Engine for RecordEngine {
         }))
     }
 
+    fn set_wait_deadline(&self, claim: ClaimId, deadline: Instant) {
+        let Shared { locks, poller, .. } = &*self.shared;
+        if let Some(name) = locks.claims.set_wait_deadline(claim, deadline) {
+            poller.set_deadline(locks, claim, &name, deadline);
+        }
+    }
+
     fn forget(&self, claim: ClaimId) {
         if let Some(name) = self.shared.locks.claims.remove(claim) {
             self.shared.poller.remove_waiter(claim, &name);
@@ -495,7 +502,9 @@ impl Shared {
         }
 
         let mut is_notified = self.locks.store.notifies();
+        let mut wait_deadline = Instant::FAR;
         if let Some(open) = self.locks.claims.open().get_mut(&request.claim) {
+            wait_deadline = open.wait_deadline;
             if matches!(&reply, Reply::Claim(Err(error)) if error.outcome_unknown()) {
                 // The request may still be executed, so the claim's release must be ordered after
                 // it (`lost_reply`). Without `requested_at`, the claim's next request rewrites the
@@ -529,7 +538,10 @@ impl Shared {
         let is_waiting = matches!(reply, Reply::Claim(Ok(ClaimReply::Queued(_))));
         if is_notified || !is_waiting {
             self.poller.remove_waiter(request.claim, &request.resource);
-        } else if self.poller.add_waiter(request.claim, &request.resource) {
+        } else if self
+            .poller
+            .add_waiter(request.claim, &request.resource, wait_deadline)
+        {
             let shared = Arc::clone(self);
             self.locks
                 .runtime

@@ -6,7 +6,8 @@
 //!
 //! Each store sets its intervals in `Polling`: the n-th waiter of a queue polls every n times
 //! `base`, up to `max`. With `backoff`, the interval also doubles while the waiter does not
-//! advance. Without it, waiters poll sooner while their queue moves quickly.
+//! advance. Without it, waiters poll sooner while their queue moves quickly, and later while it stands
+//! still, except shortly before a timeout.
 //!
 //! Kubernetes has no notification for a waiter either, but its watches report that some record has
 //! changed (`wait_for_push`). They do not say which one, so all records are then due at once.
@@ -34,6 +35,13 @@ use tokio::sync::Notify;
 const PAUSE_PER_RECORD: Duration = Duration::from_millis(1);
 const MAX_PAUSE: Duration = Duration::from_millis(10);
 
+/// A waiter whose queue stands still polls so many times in the time for which it has stood still.
+const POLLS_PER_STANDSTILL: u32 = 20;
+
+/// But it polls at least so many times in the rest of its timeout. After the poll that finds its
+/// grant, most of that time is then left to confirm the grant.
+const POLLS_BEFORE_TIMEOUT: u32 = 8;
+
 #[derive(Debug, Default)]
 pub(super) struct Poller {
     records: Mutex<BTreeMap<ResourceName, PolledRecord>>,
@@ -49,15 +57,77 @@ struct PolledRecord {
     /// How many released holds were still in their cooldown.
     cooldowns: usize,
     /// This client's claims that wait for the lock.
-    waiters: Vec<ClaimId>,
+    waiters: Vec<PolledWaiter>,
     /// The queue position of the first of these waiters.
     position: Option<usize>,
     interval: Duration,
     due: Instant,
     progress: Option<QueueProgress>,
+    standstill: Option<Standstill>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PolledWaiter {
+    claim: ClaimId,
+    /// When the next of its tasks times out.
+    deadline: Instant,
+}
+
+/// A time in which neither the holders nor the position of this client's first waiter have changed.
+#[derive(Debug)]
+struct Standstill {
+    since: Instant,
+    holders: Vec<ClaimId>,
+    cooldowns: usize,
+    position: usize,
+}
+
+impl Standstill {
+    fn continues_in(&self, next: &Standstill) -> bool {
+        self.holders == next.holders
+            && self.cooldowns == next.cooldowns
+            && self.position == next.position
+    }
 }
 
 impl PolledRecord {
+    /// The time to the next poll, unless the queue moves quickly.
+    fn slow_interval(&self, now: Instant, polling: Polling) -> Duration {
+        let Some(standstill) = &self.standstill else {
+            return self.interval;
+        };
+
+        let deadline = self.waiters.iter().map(|waiter| waiter.deadline).min();
+        let time_left = deadline.unwrap_or(Instant::FAR).since(now);
+        let slowed = (now.since(standstill.since) / POLLS_PER_STANDSTILL)
+            .min(time_left / POLLS_BEFORE_TIMEOUT)
+            .min(polling.max);
+        self.interval.max(slowed)
+    }
+
+    /// Starts a new standstill if the record has changed for the waiter at `position`.
+    fn track_standstill(&mut self, record: &Record, position: Option<usize>, now: Instant) {
+        let next = position.map(|position| Standstill {
+            since: now,
+            holders: record.holds.iter().map(|hold| hold.claim).collect(),
+            cooldowns: record.cooldowns(),
+            position,
+        });
+        let Some(current) = &self.standstill else {
+            self.standstill = next;
+            return;
+        };
+        if next.as_ref().is_some_and(|next| current.continues_in(next)) {
+            return;
+        }
+
+        // The next poll may have been scheduled with a long interval.
+        if now.since(current.since) / POLLS_PER_STANDSTILL > self.interval {
+            self.due = self.due.min(now + self.interval);
+        }
+        self.standstill = next;
+    }
+
     /// The time to the next poll if the queue moves quickly: half of what the waiters ahead will
     /// probably take, and an eighth of the holder's turn.
     fn hot_interval(&self, now: Instant) -> Option<Duration> {
@@ -91,7 +161,12 @@ impl QueueProgress {
 
 impl Poller {
     /// Returns true if the caller must start [`Poller::run`].
-    pub(super) fn add_waiter(&self, claim: ClaimId, name: &ResourceName) -> bool {
+    pub(super) fn add_waiter(
+        &self,
+        claim: ClaimId,
+        name: &ResourceName,
+        deadline: Instant,
+    ) -> bool {
         let mut records = self.records.locked();
         let must_start = !self.is_running.swap(true, Ordering::Relaxed);
 
@@ -103,11 +178,12 @@ impl Poller {
             interval: MAX_PAUSE,
             due: Instant::from_nanos(0),
             progress: None,
+            standstill: None,
         };
         let entry = records.entry(name.clone()).or_insert_with(new);
 
-        if !entry.waiters.contains(&claim) {
-            entry.waiters.push(claim);
+        if !entry.waiters.iter().any(|waiter| waiter.claim == claim) {
+            entry.waiters.push(PolledWaiter { claim, deadline });
             // The claim may have been granted before it was added here. So poll at once, with a
             // version that makes any existing record count as changed.
             entry.version = 0;
@@ -118,13 +194,41 @@ impl Poller {
         must_start
     }
 
+    /// Sets when the next task of a waiter times out, and polls sooner if that requires it.
+    pub(super) fn set_deadline(
+        &self,
+        locks: &Locks,
+        claim: ClaimId,
+        name: &ResourceName,
+        deadline: Instant,
+    ) {
+        let mut records = self.records.locked();
+        let Some(entry) = records.get_mut(name) else {
+            return;
+        };
+        if let Some(waiter) = entry
+            .waiters
+            .iter_mut()
+            .find(|waiter| waiter.claim == claim)
+        {
+            waiter.deadline = deadline;
+        }
+
+        let now = locks.runtime.now();
+        let latest = now + entry.slow_interval(now, locks.properties.polling);
+        if entry.standstill.is_some() && latest < entry.due {
+            entry.due = latest;
+            self.waiter_added.notify_one();
+        }
+    }
+
     pub(super) fn remove_waiter(&self, claim: ClaimId, name: &ResourceName) {
         let mut records = self.records.locked();
         let Some(entry) = records.get_mut(name) else {
             return;
         };
 
-        entry.waiters.retain(|waiter| *waiter != claim);
+        entry.waiters.retain(|waiter| waiter.claim != claim);
         if entry.waiters.is_empty() {
             records.remove(name);
         }
@@ -181,7 +285,7 @@ impl Poller {
 
         for (_, entry) in &mut due {
             let hot_interval = entry.hot_interval(now).unwrap_or(Duration::MAX);
-            entry.due = now + entry.interval.min(hot_interval);
+            entry.due = now + entry.slow_interval(now, polling).min(hot_interval);
             // A foreign holder may stay for a long time, so polls for it back off in every store.
             if polling.backoff || entry.version == Stored::FOREIGN_VERSION {
                 entry.interval = polling.max.min(entry.interval * 2);
@@ -258,6 +362,7 @@ impl Poller {
             entry.version = stored.version;
             entry.interval = polling.base;
             entry.progress = None;
+            entry.standstill = None;
             return Vec::new();
         }
 
@@ -265,7 +370,8 @@ impl Poller {
         entry.version = stored.version;
 
         let position_of = |claim: &ClaimId| queue.iter().position(|waiter| waiter.claim == *claim);
-        let first = entry.waiters.iter().filter_map(position_of).min();
+        let claims: Vec<ClaimId> = entry.waiters.iter().map(|waiter| waiter.claim).collect();
+        let first = claims.iter().filter_map(position_of).min();
         // With `backoff`, a change that leaves this client's first waiter in its position, such as
         // a renewal, does not reset the interval.
         let is_unchanged = first.is_some() && first == entry.position;
@@ -279,6 +385,7 @@ impl Poller {
         }
 
         if !polling.backoff {
+            entry.track_standstill(record, first, now);
             entry.progress = QueueProgress::of(record, stored.now, now);
             if let Some(interval) = entry.hot_interval(now) {
                 entry.due = entry.due.min(now + interval);
@@ -298,7 +405,7 @@ impl Poller {
         };
         let must_retry =
             |claim: &&ClaimId| position_of(claim).is_none_or(|index| Some(index) == next_up);
-        entry.waiters.iter().filter(must_retry).copied().collect()
+        claims.iter().filter(must_retry).copied().collect()
     }
 }
 
@@ -311,16 +418,16 @@ mod tests {
         let poller = Poller::default();
         let name = ResourceName::new("a").unwrap();
         let [one, two, three] = [1, 2, 3].map(|number| ClaimId::new(1, number));
-        assert!(poller.add_waiter(one, &name));
+        assert!(poller.add_waiter(one, &name, Instant::FAR));
         poller.remove_waiter(one, &name);
         assert!(
-            !poller.add_waiter(two, &name),
+            !poller.add_waiter(two, &name, Instant::FAR),
             "the first task is still running"
         );
         assert!(poller.keep_running());
         poller.remove_waiter(two, &name);
         assert!(!poller.keep_running());
-        assert!(poller.add_waiter(three, &name));
+        assert!(poller.add_waiter(three, &name, Instant::FAR));
     }
 
     #[test]
@@ -328,7 +435,7 @@ mod tests {
         let poller = Poller::default();
         for number in 0..100 {
             let name = ResourceName::new(&number.to_string()).unwrap();
-            poller.add_waiter(ClaimId::new(1, number), &name);
+            poller.add_waiter(ClaimId::new(1, number), &name, Instant::FAR);
         }
         let polling = Polling {
             base: MAX_PAUSE,
