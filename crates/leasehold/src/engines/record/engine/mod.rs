@@ -406,11 +406,14 @@ impl Shared {
 
         let mut execution = pin!(self.locks.execute(requests));
         let mut replies = runtime.timeout_at(deadline, execution.as_mut()).await;
-        if replies.is_none() && requests.iter().any(is_renewal) {
+        let renewals = requests.iter().filter(|request| is_renewal(request));
+        if replies.is_none()
+            && let Some(ttl) = renewals.map(|renewal| renewal.terms.ttl).min()
+        {
             // A late renewal is still awaited while the store works through a backlog. But the
             // store's progress may be on other connections while this one is dead. So the wait ends
             // after a third of the TTL, which leaves time to retry.
-            let give_up_at = now + first.terms.ttl / 3;
+            let give_up_at = now + ttl / 3;
             replies = self.await_late_renewal(execution, give_up_at).await;
         }
 

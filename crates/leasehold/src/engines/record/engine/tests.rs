@@ -1,4 +1,4 @@
-//! Follows waiters through the engine, on a store whose queue admits only one.
+//! Follows requests through the engine, on stores with a short queue or a backlog.
 
 use super::RecordEngine;
 use crate::engine::{ClientInfo, Context, Engine, Event, EventSender, Operation, Reply, Request};
@@ -87,9 +87,13 @@ struct TestClient {
 
 impl TestClient {
     fn start(id: u64, store: &OneRecord) -> TestClient {
+        TestClient::start_on(id, store.clone(), Runtime::with_thread("waiters").unwrap())
+    }
+
+    fn start_on(id: u64, store: impl RecordStore, runtime: Runtime) -> TestClient {
         let (sender, events) = unbounded_channel();
         let context = Context {
-            world: Runtime::with_thread("waiters").unwrap(),
+            world: runtime,
             client: id,
             about: ClientInfo::this_process(None),
             events: EventSender::new(move |event| drop(sender.send(event))),
@@ -98,7 +102,7 @@ impl TestClient {
 
         TestClient {
             id,
-            engine: RecordEngine::start(store.clone(), &context, claims),
+            engine: RecordEngine::start(store, &context, claims),
             events,
             woken: Vec::new(),
         }
@@ -156,4 +160,113 @@ async fn refill_wakes_the_oldest_waiters_that_are_still_outside() {
     client.release(0).await;
 
     assert_eq!(client.woken, [2, 3].map(|serial| ClaimId::new(1, serial)));
+}
+
+/// Never responds for the lock `stuck`, and responds slowly for all others.
+struct Backlogged(Runtime);
+
+impl Backlogged {
+    async fn respond<T>(&self, name: &ResourceName, response: T) -> Result<T, Error> {
+        if name.as_str() == "stuck" {
+            std::future::pending::<()>().await;
+        }
+        self.0.sleep(Duration::from_secs(3)).await;
+        Ok(response)
+    }
+}
+
+#[async_trait]
+impl RecordStore for Backlogged {
+    fn properties(&self) -> StoreProperties {
+        StoreProperties::new("test")
+    }
+
+    fn notifies(&self) -> bool {
+        true
+    }
+
+    async fn create(&self, name: &ResourceName, _: &str, _: &str) -> Result<Write, Error> {
+        self.respond(name, Write::Done(16)).await
+    }
+
+    async fn swap(&self, name: &ResourceName, _: Change<'_>) -> Result<Write, Error> {
+        self.respond(name, Write::Done(16)).await
+    }
+
+    async fn load(&self, name: &ResourceName) -> Result<Stored, Error> {
+        self.respond(name, Stored::absent()).await
+    }
+
+    async fn list(&self, _: PageRequest<'_>) -> Result<Page, Error> {
+        Ok(Page::default())
+    }
+
+    fn on_timeout(&self, _: &ResourceName) {}
+
+    fn close(&self) {}
+}
+
+#[tokio::test]
+async fn late_renewal_is_given_up_by_its_own_ttl() {
+    let runtime = Runtime::with_thread("backlog").unwrap();
+    let mut client = TestClient::start_on(1, Backlogged(runtime.clone()), runtime.clone());
+    let claim = Operation::Claim(ClaimOptions {
+        no: ReqNo(1),
+        first: true,
+        wait: false,
+        spare: 0,
+    });
+    let renew = Operation::Renew {
+        detached: false,
+        tokens: 0,
+    };
+    let request = |name: &str, serial, ttl, operation| {
+        let terms = LeaseTerms {
+            ttl,
+            place_margin: Duration::from_secs(6),
+            ..TERMS
+        };
+        Request::new(
+            ResourceName::new(name).unwrap(),
+            ClaimId::new(1, serial),
+            terms,
+            operation,
+        )
+    };
+    let deadline = runtime.now() + Duration::from_secs(4);
+    let batch = [
+        request("stuck", 0, TERMS.ttl, claim),
+        request("stuck", 1, Duration::from_secs(9), renew),
+    ];
+
+    // On the driver's thread, both are queued before the first is executed.
+    let engine = Arc::clone(&client.engine);
+    runtime.spawn(async move {
+        for request in batch {
+            engine.send(Request {
+                deadline,
+                ..request
+            });
+        }
+    });
+
+    // The slow successes of other locks keep showing a backlog.
+    for serial in 2..100 {
+        client
+            .engine
+            .send(request(&serial.to_string(), serial, TERMS.ttl, claim));
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        while let Ok(event) = client.events.try_recv() {
+            if matches!(
+                event,
+                Event::Reply {
+                    reply: Reply::Renew(Err(_)),
+                    ..
+                }
+            ) {
+                return;
+            }
+        }
+    }
+    panic!("the renewal is still awaited after twice its TTL");
 }
