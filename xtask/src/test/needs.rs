@@ -72,7 +72,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         }
         "deleted_records" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Pgbouncer]],
         "migrations" => &[&SQL, &[Maven, Python]],
-        "doctor" => &[&SQL, &[Redis, Lua, Openssl, Sqlite]],
+        "doctor" => &[&SQL, &[Redis, Lua, Openssl, Pgbouncer, Sqlite]],
 
         "etcd" => &[&[Etcd, Nginx]],
         "etcd_restarts" => &[&[Etcd37, Openssl]],

@@ -2,7 +2,7 @@
 
 use super::{Report, doctor_at, run_remedy};
 use crate::support::{Process, TestDir, code, err, wait_for};
-use leasehold_testkit::postgres::{PostgresServer, find_program};
+use leasehold_testkit::postgres::{Pooler, PostgresServer, find_program};
 
 const STANDBY: &str = "postgres.standby";
 const PUBLICATION: &str = "postgres.publication";
@@ -22,6 +22,14 @@ fn paste(remedy: &str, server: &PostgresServer) {
 
 fn wait_for_row(server: &PostgresServer, sql: &str, expected: &str) {
     wait_for(sql, || (server.query(sql) == [expected]).then_some(()));
+}
+
+fn set_synchronous_names(server: &PostgresServer, names: &str) {
+    server.query(&format!(
+        "ALTER SYSTEM SET synchronous_standby_names = '{names}'"
+    ));
+    server.query("SELECT pg_reload_conf()");
+    wait_for_row(server, "SHOW synchronous_standby_names", names);
 }
 
 /// Starts a change-data-capture client and an archiver.
@@ -141,4 +149,48 @@ fn publication_of_a_schema_concerns_only_locks_in_it() {
         ["t"]
     );
     assert!(!outside.ids().contains(PUBLICATION));
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+fn synchronous_subscriber_is_no_standby() {
+    let dir = TestDir::new();
+    let server = PostgresServer::start_with(&["wal_level=logical"]);
+    let url = server.url();
+    let _standby = server.start_standby("db-1");
+    let subscriber = PostgresServer::start();
+    server.query("CREATE PUBLICATION nothing");
+    subscriber.query(&format!(
+        "CREATE SUBSCRIPTION warehouse CONNECTION '{url}' PUBLICATION nothing"
+    ));
+    let streaming = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
+    wait_for_row(&server, streaming, "2");
+
+    let severity_with = |names: &str| {
+        set_synchronous_names(&server, names);
+        run_doctor(&dir, &url).severity(STANDBY).to_owned()
+    };
+
+    assert_eq!(severity_with("warehouse"), "warning");
+    assert_eq!(severity_with(r#"ANY 1 ("db-1", Warehouse)"#), "warning");
+    assert_eq!(severity_with(r#"ANY 2 ("db-1", warehouse)"#), "ok");
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+fn local_commits_behind_a_pooler_reach_no_standby() {
+    let dir = TestDir::new();
+    let server = PostgresServer::start();
+    let _standby = server.start_standby("db1");
+    server.query("ALTER ROLE postgres SET synchronous_commit = local");
+    set_synchronous_names(&server, "db1");
+    let pooler = Pooler::start(&server);
+
+    let report = run_doctor(&dir, &pooler.url());
+    assert_eq!(report.severity(STANDBY), "warning");
+    assert_eq!(run_doctor(&dir, &server.url()).severity(STANDBY), "ok");
+
+    paste(report.remedy(STANDBY), &server);
+    let restarted = Pooler::start(&server);
+    assert_eq!(run_doctor(&dir, &restarted.url()).severity(STANDBY), "ok");
 }

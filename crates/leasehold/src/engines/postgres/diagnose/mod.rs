@@ -17,7 +17,7 @@ use crate::finding::Finding;
 use crate::finding::text::quoted;
 use crate::net::dial;
 use crate::runtime::Runtime;
-use replication::{WalClient, check_publications, check_standbys};
+use replication::{CommitSettings, WalClient, check_publications, check_standbys};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
@@ -69,7 +69,10 @@ pub(crate) async fn diagnose(
         Finding::ok("postgres.commit", "a lock is written before it is granted", observed)
     });
 
-    findings.push(check_standbys(&server.wal_clients, synchronous_names));
+    findings.push(check_standbys(
+        &server.wal_clients,
+        &server.commit_settings(),
+    ));
     if let Some(names) = &server.publications {
         findings.push(check_publications(names, server.has_table(), &server.sql));
     }
@@ -168,6 +171,14 @@ struct Server {
 impl Server {
     fn value(&self, name: &str) -> &str {
         self.settings.get(name).map_or("", String::as_str)
+    }
+
+    fn commit_settings(&self) -> CommitSettings<'_> {
+        CommitSettings {
+            synchronous_names: self.value("synchronous_standby_names"),
+            synchronous_commit: self.value("synchronous_commit"),
+            user: self.value("user"),
+        }
     }
 
     fn has_table(&self) -> bool {

@@ -10,8 +10,16 @@ pub(super) struct WalClient {
     pub(super) role: String,
 }
 
-/// `synchronous_names` is the server's `synchronous_standby_names`.
-pub(super) fn check_standbys(clients: &[WalClient], synchronous_names: &str) -> Finding {
+/// The settings of a session that decide what its commits wait for.
+pub(super) struct CommitSettings<'a> {
+    pub(super) synchronous_names: &'a str,
+    pub(super) synchronous_commit: &'a str,
+    /// The session's role, quoted for SQL.
+    pub(super) user: &'a str,
+}
+
+pub(super) fn check_standbys(clients: &[WalClient], settings: &CommitSettings<'_>) -> Finding {
+    let synchronous_names = settings.synchronous_names;
     let id = "postgres.standby";
     let with_role = |role: &str| -> Vec<&str> {
         let clients = clients.iter().filter(|client| client.role == role);
@@ -21,7 +29,14 @@ pub(super) fn check_standbys(clients: &[WalClient], synchronous_names: &str) -> 
     let unknown = with_role("unknown");
     let others = with_role("other");
 
-    if synchronous_names.contains('*') && !others.is_empty() {
+    let has_standbys = !standbys.is_empty() || !unknown.is_empty();
+    let needs_no_standby = can_confirm_alone(&others, synchronous_names);
+
+    if (synchronous_names.contains('*') && !others.is_empty()) || (needs_no_standby && has_standbys)
+    {
+        let names = parse_names(synchronous_names).names;
+        let is_named = |other: &&str| names.iter().any(|name| matches_name(name, other));
+        let others: Vec<&str> = others.iter().copied().filter(is_named).collect();
         let observed = format!(
             "synchronous_standby_names = {synchronous_names}, which includes {}",
             others.join(", ")
@@ -30,11 +45,23 @@ pub(super) fn check_standbys(clients: &[WalClient], synchronous_names: &str) -> 
             .means("A failover may then lose the last locks. Without a standby, all commits stop while that client is away.")
             .remedy("# name only the standbys in synchronous_standby_names, or reset it if there is none");
     }
-    if !synchronous_names.is_empty() {
+    if !synchronous_names.is_empty() && !needs_no_standby {
+        if matches!(settings.synchronous_commit, "local" | "off") {
+            let observed = format!(
+                "synchronous_commit = {} behind a pooler",
+                settings.synchronous_commit
+            );
+            let sql = format!("ALTER ROLE {} SET synchronous_commit = on", settings.user);
+            return Finding::warning(id, "a failover may lose the last locks", observed)
+                .means("Commits of this role do not wait for a standby. A pooler drops the setting of this client, and keeps old connections as they are until it restarts.")
+                .costs("all commits of this role wait for a synchronous standby")
+                .remedy(format!("psql -c {}", quoted(&sql)));
+        }
+
         let title = "locks reach a standby before they are granted";
         return Finding::ok(id, title, synchronous_names);
     }
-    if standbys.is_empty() && unknown.is_empty() {
+    if !has_standbys {
         return Finding::ok(id, "no standby", "a failover cannot lose locks");
     }
 
@@ -50,6 +77,56 @@ pub(super) fn check_standbys(clients: &[WalClient], synchronous_names: &str) -> 
         .means("After a failover two processes can hold the same lock, until the first one renews its lease.")
         .costs("every commit of every application on this server waits for one of the named standbys, and none completes while all of them are down")
         .remedy(synchronous_remedy(&standbys, &others))
+}
+
+/// True if a commit needs no confirmation but those of `others`.
+fn can_confirm_alone(others: &[&str], synchronous_names: &str) -> bool {
+    // That is Neon's storage, which replays nothing.
+    if synchronous_names == "walproposer" {
+        return false;
+    }
+
+    let SynchronousNames { required, names } = parse_names(synchronous_names);
+    let is_named = |other: &&&str| names.iter().any(|name| matches_name(name, other));
+    others.iter().filter(is_named).count() >= required
+}
+
+fn matches_name(name: &str, client: &str) -> bool {
+    name == "*" || name.eq_ignore_ascii_case(client)
+}
+
+struct SynchronousNames {
+    /// How many of the clients must confirm a commit.
+    required: usize,
+    names: Vec<String>,
+}
+
+/// Parses `a, b`, `2 (a, b)`, `FIRST 2 (a, b)` or `ANY 2 (a, b)`. A name may be in double quotes.
+fn parse_names(setting: &str) -> SynchronousNames {
+    let mut required = 1;
+    let mut names = vec![String::new()];
+    let mut is_quoted = false;
+    let mut characters = setting.chars().peekable();
+
+    while let Some(character) = characters.next() {
+        let name = names.last_mut().expect("the list is never empty");
+        match character {
+            '"' if is_quoted && characters.next_if_eq(&'"').is_some() => name.push('"'),
+            '"' => is_quoted = !is_quoted,
+            _ if is_quoted => name.push(character),
+            '(' => {
+                let number = name.trim_start_matches(char::is_alphabetic);
+                required = number.parse().unwrap_or(1);
+                name.clear();
+            }
+            ',' => names.push(String::new()),
+            _ if character == ')' || character.is_whitespace() => {}
+            _ => name.push(character),
+        }
+    }
+
+    names.retain(|name| !name.is_empty());
+    SynchronousNames { required, names }
 }
 
 /// Returns a command only if its standbys are certain, and one of them may fail.
@@ -106,6 +183,23 @@ pub(super) fn check_publications(names: &str, has_table: bool, sql: &Sql) -> Fin
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn other_clients_confirm_alone_only_if_enough_are_named() {
+        let others = ["copy", "a, \"b\" (1)", ""];
+
+        for setting in [
+            "copy",
+            "db, COPY",
+            "1(db,copy)",
+            "any 2 (copy, \"a, \"\"b\"\" (1)\")",
+        ] {
+            assert!(can_confirm_alone(&others, setting), "{setting}");
+        }
+        for setting in ["", "db", "copy2", "a", "FIRST 2 (db, copy)", "2 (copy, db)"] {
+            assert!(!can_confirm_alone(&others, setting), "{setting}");
+        }
+    }
 
     #[test]
     fn only_two_distinct_standbys_get_a_command() {
