@@ -452,3 +452,43 @@ async fn standby_sends_at_most_six_statements_per_second() {
     held.release().await.unwrap();
     waiting.await.unwrap().unwrap();
 }
+
+/// Returns a server with the user `app`, who logs in with this plugin. `None` unless it is MariaDB.
+fn start_with_plugin(library: &str, identified_via: &str) -> Option<MysqlServer> {
+    let server = start_server();
+    if !server.query("SELECT VERSION()")[0].contains("MariaDB") {
+        return None;
+    }
+
+    server.query(&format!(
+        "INSTALL SONAME '{library}'; CREATE USER app IDENTIFIED VIA {identified_via}; GRANT ALL ON app.* TO app"
+    ));
+    Some(server)
+}
+
+#[tokio::test]
+async fn ed25519_login_works_with_the_right_password() {
+    let Some(server) = start_with_plugin("auth_ed25519", "ed25519 USING PASSWORD('right')") else {
+        return;
+    };
+    let as_user = |user: &str| app_url(&server).replace("root@", user);
+
+    let client = Client::connect(&as_user("app:right@")).await.unwrap();
+
+    acquire(&client, "a").await.release().await.unwrap();
+    for user in ["app:wrong@", "app@"] {
+        assert_eq!(open_error(&as_user(user)).await.0, ErrorKind::Permission);
+    }
+}
+
+#[tokio::test]
+async fn unsupported_login_plugin_is_a_permanent_error() {
+    let Some(server) = start_with_plugin("auth_pam_v1", "pam") else {
+        return;
+    };
+
+    let (kind, message) = open_error(&app_url(&server).replace("root@", "app:any@")).await;
+
+    assert_eq!(kind, ErrorKind::Permission, "{message}");
+    assert!(message.contains("plugin \"dialog\""), "{message}");
+}

@@ -11,9 +11,11 @@ use crate::error::Error;
 use crate::net::Verify;
 use crate::url::settings::{StoreUrl, decode, format_address, host_and_port};
 use crate::url::{CredentialSource, invalid_option, unknown_option};
+use futures_util::FutureExt;
 use leasehold_core::ResourceName;
 use mysql_async::{Conn, Opts, OptsBuilder, UrlError};
 use percent_encoding::percent_decode_str;
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 /// The server to connect to, and the credentials for it.
@@ -164,9 +166,9 @@ impl Target {
 
     /// Connects. If TLS is only preferred and is unavailable, retries without it.
     pub(super) async fn connect(&self, options: OptsBuilder) -> Result<Conn, mysql_async::Error> {
-        match Conn::new(options.clone()).await {
+        match log_in(options.clone()).await {
             Err(error) if self.prefers_tls && super::errors::is_tls_unavailable(&error) => {
-                match Conn::new(options.ssl_opts(None)).await {
+                match log_in(options.ssl_opts(None)).await {
                     // A server that requires TLS may accept it at the next attempt.
                     #[cfg(feature = "tls")]
                     Err(_) if crate::net::tls::is_internal_error(&error) => Err(error),
@@ -198,6 +200,24 @@ impl Target {
             one_line(SCHEMA),
         )
     }
+}
+
+/// The driver panics if the plugin `parsec` gets no password. That counts as a rejected login, so
+/// that the client does not retry it.
+async fn log_in(options: OptsBuilder) -> Result<Conn, mysql_async::Error> {
+    let options = Opts::from(options);
+    if options.pass().is_some_and(|password| !password.is_empty()) {
+        return Conn::new(options).await;
+    }
+
+    let login = AssertUnwindSafe(Conn::new(options)).catch_unwind().await;
+    login.unwrap_or_else(|_| {
+        Err(mysql_async::Error::Server(mysql_async::ServerError {
+            code: 1045,
+            message: "the user's authentication plugin requires a password".to_owned(),
+            state: "28000".to_owned(),
+        }))
+    })
 }
 
 fn invalid_url() -> Error {

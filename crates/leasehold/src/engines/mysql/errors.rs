@@ -9,7 +9,7 @@ use crate::error::{Error, ErrorKind};
 use crate::net::dial;
 #[cfg(feature = "tls")]
 use crate::net::tls::{Remedies, settings_error};
-use mysql_async::{Error as MyError, ServerError};
+use mysql_async::{DriverError, Error as MyError, ServerError};
 use std::error::Error as StdError;
 use std::fmt;
 
@@ -118,7 +118,7 @@ pub(super) fn is_tls_unavailable(error: &MyError) -> bool {
 
     matches!(
         error,
-        MyError::Driver(mysql_async::DriverError::NoClientSslFlagFromServer)
+        MyError::Driver(DriverError::NoClientSslFlagFromServer)
     ) || matches!(error, MyError::Io(_))
         && matches!(dial::root_cause(error).kind(), InvalidData | UnexpectedEof)
 }
@@ -139,6 +139,13 @@ pub(super) fn connect_error(error: MyError, target: &Target) -> Error {
         MyError::Server(server) => {
             error_codes::login_error(server.code, endpoint, database, is_plaintext)
         }
+        MyError::Driver(DriverError::UnknownAuthPlugin { name }) => plugin_error(endpoint, name),
+        MyError::Driver(DriverError::MysqlOldPasswordDisabled) => {
+            plugin_error(endpoint, "mysql_old_password")
+        }
+        MyError::Driver(DriverError::CleartextPluginDisabled) => Error::permission(format!(
+            "{endpoint} requires the authentication plugin mysql_clear_password: add enable_cleartext_plugin=true to a mysql+tls:// URL"
+        )),
         _ => {
             let cause = dial::root_cause(&error);
             #[cfg(feature = "tls")]
@@ -155,6 +162,13 @@ pub(super) fn connect_error(error: MyError, target: &Target) -> Error {
     }
 }
 
+/// MySQL names a random plugin for a user that does not exist.
+fn plugin_error(endpoint: &str, plugin: &str) -> Error {
+    Error::permission(format!(
+        "{endpoint} requires the unsupported authentication plugin {plugin:?}: check the user's name, or give it caching_sha2_password, mysql_native_password, ed25519 or parsec"
+    ))
+}
+
 fn requires_tls(message: &str) -> bool {
     ["insecure", "secure transport", "SSL connection"]
         .iter()
@@ -164,7 +178,7 @@ fn requires_tls(message: &str) -> bool {
 /// True if the failure is due to TLS or one of its files, and not to the network.
 #[cfg(feature = "tls")]
 fn is_tls_error(error: &MyError, cause: std::io::ErrorKind) -> bool {
-    use mysql_async::{DriverError, IoError};
+    use mysql_async::IoError;
     use std::io::ErrorKind::{InvalidData, NotFound, PermissionDenied};
 
     let from_driver = matches!(
