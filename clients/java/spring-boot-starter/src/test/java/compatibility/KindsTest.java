@@ -1,6 +1,7 @@
 package compatibility;
 
 import static java.time.Duration.ofMinutes;
+import static java.util.concurrent.CompletableFuture.completedFuture;
 import static java.util.concurrent.TimeUnit.MINUTES;
 import static org.assertj.core.api.Assertions.assertThat;
 
@@ -11,13 +12,14 @@ import dev.leasehold.LeaseLock;
 import dev.leasehold.LeaseReadWriteLock;
 import dev.leasehold.LeaseSemaphore;
 import dev.leasehold.LockInfo;
+import dev.leasehold.LockPool;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.LinkedBlockingQueue;
 import org.junit.jupiter.api.Test;
 
-/** Read-write locks, sets of locks, semaphores and elections. */
+/** Read-write locks, sets of locks, semaphores, pools and elections. */
 class KindsTest extends Fixture {
   @Test
   void readWriteAndMultiLocksExcludeOthers() throws Exception {
@@ -59,6 +61,21 @@ class KindsTest extends Fixture {
     pool.release(12);
     pool.release();
     assertThat(pool.availablePermits()).isEqualTo(13);
+  }
+
+  @Test
+  void aPoolGrantsEachMemberOnce() throws Exception {
+    LockPool colors = locks.getPool("color", List.of("red"));
+    assertThat(colors.getName()).isEqualTo("color");
+    assertThat(colors.getMembers()).containsExactly("red");
+    assertThat(colors.withLock(Hold::member)).contains("red");
+    assertThat(colors.withLockAsync(hold -> completedFuture(hold.name())).get())
+        .isEqualTo("color:red");
+    colors.acquire();
+    assertThat(locks.getPool("color", List.of("red"), DEFAULTS).tryAcquire()).isEmpty();
+
+    assertThat(locks.getPool("gpu", 1).acquireAsync().get().name()).isEqualTo("gpu:0");
+    assertThat(locks.getPool("gpu", 1, DEFAULTS).tryAcquireAsync().get()).isEmpty();
   }
 
   @Test

@@ -47,9 +47,16 @@ final class Acquisition {
   /** How an agent of 0.7.0 or older rejects the request of a fair lock. */
   private static final String UNKNOWN_LOCAL_QUEUE = "unknown field `local_queue`";
 
+  /** How an agent of 0.10.0 or older rejects the request of a pool. */
+  private static final String UNKNOWN_MEMBERS = "unknown field `members`";
+
   private final Client client;
   private final List<String> names;
   private final String name;
+
+  /** The number of members if {@code name} is a pool, and otherwise 0. */
+  private final int poolSize;
+
   private final String request;
   private final LockOptions options;
   private final long began = Clock.now();
@@ -85,13 +92,15 @@ final class Acquisition {
   private long reconnectDelay = 25 * Clock.MILLISECOND;
 
   Acquisition(Client client, String name, LockOptions options) {
-    this(client, List.of(name), Protocol.acquire(name, options), options);
+    this(client, List.of(name), 0, Protocol.acquire(name, options), options);
   }
 
-  private Acquisition(Client client, List<String> names, String request, LockOptions options) {
+  private Acquisition(
+      Client client, List<String> names, int poolSize, String request, LockOptions options) {
     this.client = client;
     this.names = names;
     this.name = names.get(0);
+    this.poolSize = poolSize;
     this.request = request;
     this.options = options;
     this.deadline = Clock.after(began, options.timeoutNanos());
@@ -104,6 +113,7 @@ final class Acquisition {
     this.client = earlier.client;
     this.names = earlier.names;
     this.name = earlier.name;
+    this.poolSize = earlier.poolSize;
     this.request = earlier.request;
     this.options = earlier.options;
     this.deadline = earlier.deadline;
@@ -121,7 +131,24 @@ final class Acquisition {
     if (names.isEmpty()) {
       throw new IllegalArgumentException("at least one name is required");
     }
-    return new Acquisition(client, names, Protocol.acquireAll(names, options), options);
+    return new Acquisition(client, names, 0, Protocol.acquireAll(names, options), options);
+  }
+
+  static Acquisition ofAny(Client client, String pool, List<String> members, LockOptions options) {
+    String request = Protocol.acquireAny(pool, members, options);
+    return new Acquisition(client, List.of(pool), members.size(), request, options);
+  }
+
+  /** Waits for the hold, calls {@code work}, and releases the hold however the work ends. */
+  <T extends @Nullable Object, E extends Exception> T withHold(HoldFunction<T, E> work)
+      throws E, InterruptedException {
+    try (AgentHold hold = await().orElseThrow(this::busy);
+        Report.Scope scope = hold.context().enterScope()) {
+      if (scope != null) {
+        hold.check(); // a listener may have blocked
+      }
+      return work.apply(hold);
+    }
   }
 
   /** Waits for the hold. An interrupt cancels the wait, and leaves nothing held. */
@@ -251,6 +278,12 @@ final class Acquisition {
 
   LockBusyException busy() {
     long waited = Clock.millis(options.timeoutNanos());
+    if (poolSize > 0) {
+      return new LockBusyException(
+          "no member of the pool \"%s\" (size %s) was free%s"
+              .formatted(name, poolSize, waited > 0 ? " within " + waited + " ms" : ""));
+    }
+
     return new LockBusyException(
         "the lock \""
             + name
@@ -325,8 +358,15 @@ final class Acquisition {
     } else if (response.isError()) {
       hold.cancel(); // a silent agent may still grant it
       onError(connection, response);
+    } else if (response.has("token") && poolSize > 0 && !response.has("member")) {
+      // The agent has ignored the members, and locked the pool's own name.
+      hold.cancel();
+      result.completeExceptionally(poolsUnsupported());
     } else if (response.has("token")) {
       onStoreResponse(response);
+      if (poolSize > 0) {
+        hold.rename(name + ":" + response.text("member"));
+      }
       hold.onGrant(response, sent);
       if (hold.left() > MIN_TIME_LEFT) {
         succeed(hold);
@@ -387,6 +427,8 @@ final class Acquisition {
 
     if (!usesLocalQueue && response.text("message", "").contains(UNKNOWN_LOCAL_QUEUE)) {
       retryWithLocalQueue();
+    } else if (poolSize > 0 && response.text("message", "").contains(UNKNOWN_MEMBERS)) {
+      result.completeExceptionally(poolsUnsupported());
     } else if (error instanceof InvalidRequestException && shortenTtl(error)) {
       attempt();
     } else if (!(error instanceof UnavailableException)) {
@@ -402,6 +444,11 @@ final class Acquisition {
     } else {
       result.completeExceptionally(error);
     }
+  }
+
+  private static UnsupportedRequestException poolsUnsupported() {
+    return new UnsupportedRequestException(
+        "this agent is too old for pools, which need one newer than 0.10.0");
   }
 
   /** The lock excludes others just as well with the local queue. Only its order is weaker. */

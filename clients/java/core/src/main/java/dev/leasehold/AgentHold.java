@@ -6,6 +6,7 @@ import java.time.temporal.ChronoUnit;
 import java.util.ArrayDeque;
 import java.util.Map;
 import java.util.Objects;
+import java.util.Optional;
 import java.util.Queue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.locks.ReentrantLock;
@@ -32,7 +33,6 @@ final class AgentHold implements Hold {
 
   private final Connection connection;
   private final long id;
-  private final String name;
   private final LockOptions options;
   private final ReentrantLock lock = new ReentrantLock();
   private final Lease lease = new Lease();
@@ -44,6 +44,9 @@ final class AgentHold implements Hold {
 
   /** Wakes the callers of {@link #confirm} when a grace period ends. Guarded by the lock. */
   private @Nullable CompletableFuture<Boolean> afterGrace;
+
+  /** A wait for a pool has the pool's name, until its grant names the member. */
+  private volatile String name;
 
   /** Written once, under the lock, before the lease becomes held. */
   private volatile Grant grant = Grant.NONE;
@@ -71,6 +74,11 @@ final class AgentHold implements Hold {
   void request(String request, long deadline, Consumer<Message> onResponse) {
     connection.holds().put(id, this);
     connection.send(id, request, new Connection.Call(deadline, onResponse));
+  }
+
+  /** Takes the full name of a pool's member. Call it before {@link #onGrant}. */
+  void rename(String memberName) {
+    name = memberName;
   }
 
   /** Applies the grant for a request that was sent at {@code sent}. */
@@ -428,6 +436,11 @@ final class AgentHold implements Hold {
   @Override
   public String name() {
     return name;
+  }
+
+  @Override
+  public Optional<String> member() {
+    return Optional.ofNullable(grant.member());
   }
 
   @Override

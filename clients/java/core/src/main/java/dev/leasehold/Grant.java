@@ -47,6 +47,10 @@ record Grant(Message response) {
         : Map.of(firstName, response.text("claim", ""));
   }
 
+  @Nullable String member() {
+    return response.text("member");
+  }
+
   /** Identifies the worker's mutex of a resumed hold. */
   @Nullable String worker() {
     return response.text("worker");

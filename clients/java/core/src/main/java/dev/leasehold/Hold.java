@@ -4,6 +4,7 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.Map;
+import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
 
@@ -14,8 +15,16 @@ import java.util.function.Consumer;
  * releases it. Released and lost are final.
  */
 public interface Hold extends AutoCloseable {
-  /** Returns the name of the lock; of several locks, the first. */
+  /** Returns the name of the lock; of several locks, the first; of a pool, {@code POOL:MEMBER}. */
   String name();
+
+  /**
+   * Returns the member if a {@link LockPool} granted this hold, and otherwise nothing. A resumed
+   * hold has only the member's full {@link #name}.
+   */
+  default Optional<String> member() {
+    return Optional.empty();
+  }
 
   /** Returns the fencing token, which is larger than that of every earlier grant of this lock. */
   long token();

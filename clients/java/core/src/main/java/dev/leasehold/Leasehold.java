@@ -18,6 +18,7 @@ import java.util.concurrent.Executor;
 import java.util.function.Function;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
+import java.util.stream.IntStream;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -69,13 +70,7 @@ public final class Leasehold implements AutoCloseable {
   /** Like {@link #withLock(String, LockOptions, Callable)}, for work that needs its hold. */
   public <T extends @Nullable Object, E extends Exception> T withLock(
       String name, LockOptions options, HoldFunction<T, E> work) throws E, InterruptedException {
-    try (AgentHold hold = (AgentHold) acquire(name, options);
-        Report.Scope scope = hold.context().enterScope()) {
-      if (scope != null) {
-        hold.check(); // a listener may have blocked
-      }
-      return work.apply(hold);
-    }
+    return new Acquisition(client, name, options).withHold(work);
   }
 
   /**
@@ -158,6 +153,27 @@ public final class Leasehold implements AutoCloseable {
     return new LeaseSemaphore(client, name, options, permits);
   }
 
+  /** Returns a pool of 1 to 4,096 members. Duplicates count once. */
+  public LockPool getPool(String name, Collection<String> members) {
+    return getPool(name, members, LockOptions.defaults());
+  }
+
+  /** Returns a pool of 1 to 4,096 members, whose holds have these options. */
+  public LockPool getPool(String name, Collection<String> members, LockOptions options) {
+    return new LockPool(client, Objects.requireNonNull(name), members, options);
+  }
+
+  /** Returns a pool whose members are the numbers from 0 to {@code size - 1}. */
+  public LockPool getPool(String name, int size) {
+    return getPool(name, size, LockOptions.defaults());
+  }
+
+  /** Returns a pool whose members are the numbers from 0 to {@code size - 1}, with options. */
+  public LockPool getPool(String name, int size, LockOptions options) {
+    LockPool.requireSize(size);
+    return getPool(name, IntStream.range(0, size).mapToObj(Integer::toString).toList(), options);
+  }
+
   /** Returns an election. */
   public Election getElection(String name) {
     return getElection(name, LockOptions.defaults());
@@ -206,7 +222,7 @@ public final class Leasehold implements AutoCloseable {
    * @throws UnavailableException if the store was down at the timeout
    */
   public Optional<Hold> tryAcquire(String name, LockOptions options) throws InterruptedException {
-    return new Acquisition(client, name, bounded(options)).await().map(hold -> hold);
+    return new Acquisition(client, name, options.bounded()).await().map(hold -> hold);
   }
 
   /** Waits for a lock without blocking. See {@link #acquireAsync(String, LockOptions)}. */
@@ -228,7 +244,7 @@ public final class Leasehold implements AutoCloseable {
 
   /** Does what {@link #tryAcquire(String, LockOptions)} does, without blocking. */
   public CompletableFuture<Optional<Hold>> tryAcquireAsync(String name, LockOptions options) {
-    return new Acquisition(client, name, bounded(options))
+    return new Acquisition(client, name, options.bounded())
         .async(granted -> granted.map(Hold.class::cast));
   }
 
@@ -277,10 +293,6 @@ public final class Leasehold implements AutoCloseable {
         throw failure;
       }
     }
-  }
-
-  private static LockOptions bounded(LockOptions options) {
-    return options.timeoutNanos() == Clock.NEVER ? options.timeoutNanos(0) : options;
   }
 
   /** Returns the holders and waiters of a lock. */

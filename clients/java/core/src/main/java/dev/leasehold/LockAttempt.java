@@ -21,7 +21,10 @@ public final class LockAttempt {
 
   LockAttempt() {}
 
-  /** Returns the name of each lock. For {@code resume}, the list is empty until the grant. */
+  /**
+   * Returns the name of each lock. For {@code resume}, the list is empty until the grant. For a
+   * pool, it has the pool's name until the grant, and then the member's full name.
+   */
   public List<String> names() {
     return names;
   }

@@ -10,6 +10,9 @@ import java.time.Duration;
  * the caller's thread or a background thread, and should return quickly. Their exceptions are
  * logged.
  *
+ * <p>An attempt on a {@link LockPool} has the pool's name. From its grant on, the events have the
+ * member's full name.
+ *
  * <p>The methods that take a {@link LockAttempt} report the same events in more detail, and also
  * report a {@code resume} that fails.
  */

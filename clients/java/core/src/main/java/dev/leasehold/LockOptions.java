@@ -314,6 +314,11 @@ public final class LockOptions {
     return timeout == values.timeout ? this : with(copy -> copy.timeout = timeout);
   }
 
+  /** Returns these options for a call that waits only if they have a timeout. */
+  LockOptions bounded() {
+    return values.timeout == Clock.NEVER ? timeoutNanos(0) : this;
+  }
+
   long timeoutNanos() {
     return values.timeout;
   }

@@ -59,8 +59,17 @@ final class Protocol {
   }
 
   static String acquireAll(List<String> names, LockOptions options) {
-    String list = names.stream().map(Json::quote).collect(Collectors.joining(","));
-    return "\"do\":\"acquire\",\"names\":[" + list + "]" + lockOptions(options);
+    return "\"do\":\"acquire\"" + texts("names", names) + lockOptions(options);
+  }
+
+  /**
+   * The members precede the options, since an older agent names the first field that it rejects.
+   */
+  static String acquireAny(String pool, List<String> members, LockOptions options) {
+    return "\"do\":\"acquire\""
+        + text("name", pool)
+        + texts("members", members)
+        + lockOptions(options);
   }
 
   /** Adds to an {@link #acquire} what changes between attempts. A timeout of 0 does not wait. */
@@ -194,6 +203,11 @@ final class Protocol {
 
   private static String text(String key, @Nullable String value) {
     return value == null ? "" : ",\"" + key + "\":" + Json.quote(value);
+  }
+
+  private static String texts(String key, List<String> values) {
+    String list = values.stream().map(Json::quote).collect(Collectors.joining(","));
+    return ",\"" + key + "\":[" + list + "]";
   }
 
   private static String duration(String key, long nanos) {

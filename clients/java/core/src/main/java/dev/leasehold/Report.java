@@ -64,6 +64,9 @@ final class Report {
   }
 
   void grant(Hold hold) {
+    if (hold.member().isPresent()) {
+      attempt.names = List.of(hold.name());
+    }
     attempt.hold = hold;
     if (endWait("granted")) {
       emit(listener -> listener.onAcquired(name(), attempt.waitTime));

@@ -113,6 +113,8 @@ public final class Driver {
     Hold hold =
         switch (command.text("kind")) {
           case "election" -> client.getElection(name, options).lead();
+          case "pool" ->
+              client.getPool(name, command.list("members", String.class), options).acquire();
           case "semaphore" ->
               client.acquire(name, options.permits(1, (int) command.number("capacity")));
           default -> client.acquire(name, options);
@@ -179,7 +181,10 @@ public final class Driver {
 
   private String keep(Message command, Hold hold) {
     holds.put(command.number("id"), hold);
-    return result("held") + ",\"token\":\"" + hold.token() + "\"" + timeLeft(hold);
+    String token = ",\"token\":\"" + hold.token() + "\"";
+    String name = ",\"name\":" + Json.quote(hold.name());
+    String member = ",\"member\":" + hold.member().map(Json::quote).orElse("null");
+    return result("held") + token + name + member + timeLeft(hold);
   }
 
   private LockOptions options(Message command) {

@@ -76,6 +76,51 @@ class FaultsTest extends Fixture {
   }
 
   @Test
+  void anAgentThatRejectsMembersIsTooOldForPools() throws Exception {
+    // The agent gets a field that it does not know, and its rejection gets the real name back.
+    Leasehold locks =
+        scriptedClient(
+            """
+            sed -u 's/"members"/"strangers"/' | '%s' "$@" | sed -u 's/strangers/members/'
+            """
+                .formatted(PROGRAM));
+
+    assertThatThrownBy(locks.getPool(name, 2)::acquire)
+        .isInstanceOf(UnsupportedRequestException.class)
+        .hasMessageContaining("too old for pools");
+  }
+
+  @Test
+  void aGrantWithoutAMemberIsReleased() throws Exception {
+    Leasehold locks =
+        scriptedClient(
+            """
+            sed -u 's/,"members":."0","1".//' | '%s' "$@"
+            """
+                .formatted(PROGRAM));
+
+    assertThatThrownBy(locks.getPool(name, 2, DEFAULTS.minHold(Duration.ofHours(1)))::acquire)
+        .isInstanceOf(UnsupportedRequestException.class)
+        .hasMessageContaining("too old for pools");
+
+    client().acquire(name, DEFAULTS.timeout(Duration.ofSeconds(LIMIT)));
+  }
+
+  @Test
+  void aNewAgentFreesTheMemberOfAPool() throws Exception {
+    LockPool pool = tracedClient().getPool(name, 1, DEFAULTS.ttl(Duration.ofHours(1)));
+    Hold hold = pool.acquire();
+    long killed = agent();
+
+    Child.signal("KILL", killed);
+    result(lossOf(hold));
+    until(() -> ProcessHandle.of(killed).isEmpty());
+
+    assertThatThrownBy(hold::release).isInstanceOf(LockLostException.class);
+    assertThat(result(pool.acquireAsync()).name()).isEqualTo(name + ":0");
+  }
+
+  @Test
   void aKilledAgentLosesItsHoldsAndItsWaitersMoveToANewOne() throws Exception {
     Leasehold locks = tracedClient();
     Hold hold = locks.acquire(name + "held");

@@ -276,6 +276,27 @@ class TelemetryTest {
   }
 
   @Test
+  void aPoolIsOneAttemptUnderItsMembersName() throws Exception {
+    try (App app = new App();
+        var rival = app.locks.acquire("gpu:0")) {
+      app.locks
+          .getPool("gpu", 2)
+          .withLock(
+              hold -> {
+                app.work();
+                return hold.member();
+              });
+
+      assertThat(app.values(WAIT, "leasehold.lock.name")).containsExactly(rival.name(), "gpu:1");
+      assertThat(app.values(HOLD, "leasehold.lock.name", OUTCOME))
+          .containsExactly("gpu:1 released");
+      assertThat(app.parents("work")).containsExactly(HOLD);
+      assertThat(app.scrape())
+          .contains("leasehold_attempts_total 2.0", "leasehold_grants_total 2.0");
+    }
+  }
+
+  @Test
   void aPropertyTurnsTheSpansOff() {
     try (App app = new App("management.observations.enable.leasehold=false")) {
       Observation.createNotStarted("request", app.registry)
