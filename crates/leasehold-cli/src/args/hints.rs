@@ -82,10 +82,25 @@ const FOREIGN_COMMANDS: [(&[&str], &str); 3] = [
 
 /// Returns a hint for a command line that clap rejected.
 pub fn usage_hint(argv: &[OsString], error: &clap::Error) -> Option<String> {
-    missing_dashes_hint(argv)
+    split_members_hint(argv)
+        .or_else(|| missing_dashes_hint(argv))
         .or_else(|| foreign_option_hint(argv, error))
         .or_else(|| foreign_command_hint(argv, error))
         .or_else(|| claim_or_force_hint(argv, error))
+}
+
+/// Handles `--any red, green`, which the shell splits into two words.
+fn split_members_hint(argv: &[OsString]) -> Option<String> {
+    let is_split = |words: &[OsString]| {
+        words[0] == "--any"
+            && words[1].as_encoded_bytes().ends_with(b",")
+            && !words[2].as_encoded_bytes().starts_with(b"-")
+    };
+    let own_words = argv.split(|word| word == "--").next()?;
+    own_words
+        .windows(3)
+        .any(is_split)
+        .then(|| "quote a list that has spaces: --any \"red, green\"".to_owned())
 }
 
 /// Handles `leasehold run NAME COMMAND` without `--`. The command starts at the first argument

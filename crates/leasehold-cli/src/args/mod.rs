@@ -7,6 +7,7 @@ mod doctor;
 mod entrypoint;
 pub mod hints;
 mod kinds;
+mod members;
 pub mod names;
 pub mod options;
 mod run;
@@ -22,6 +23,7 @@ pub use demo::Demo;
 pub use doctor::Doctor;
 pub use entrypoint::Entrypoint;
 pub use kinds::{Elect, Resize, Watch};
+pub use members::PoolArgs;
 pub use run::{OnLost, Run};
 pub use serve::Serve;
 pub use share::ShareArgs;
@@ -221,6 +223,8 @@ pub struct Acquire {
     #[command(flatten)]
     pub share: ShareArgs,
     #[command(flatten)]
+    pub pool: PoolArgs,
+    #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
     pub policy: PolicyArgs,
@@ -245,7 +249,12 @@ Keep the first two lines apart: the script then exits if the lock is not granted
 prints `(exit CODE)` into a pipe, so that `eval` fails too. So look at its exit code, never at whether it \
 printed something.
 
-JSON: {\"name\", \"claim\", \"token\", \"lease_left_ms\"}";
+With --any, it also sets $member, and the lock's name is NAME:MEMBER:
+  lock=$(leasehold acquire staging --any red,green,blue --ttl 30m)
+  eval \"$lock\"
+  leasehold release staging:$member --claim $claim
+
+JSON: {\"name\", \"claim\", \"token\", \"lease_left_ms\"}, with --any also \"member\"";
 
 /// `leasehold renew`
 #[derive(Clone, Debug, Args)]

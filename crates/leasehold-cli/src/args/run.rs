@@ -1,7 +1,7 @@
 //! The options of `leasehold run`.
 
 use super::times::parse_positive;
-use super::{PolicyArgs, ShareArgs, StoreArgs, WaitArgs, parse_duration};
+use super::{PolicyArgs, PoolArgs, ShareArgs, StoreArgs, WaitArgs, parse_duration};
 use clap::{Args, ValueEnum};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -16,10 +16,12 @@ pub struct Run {
     pub names: Vec<String>,
     /// Use the lock that `leasehold acquire` took with this claim: renew it with the same TTL while
     /// the command runs, and leave it held afterwards
-    #[arg(long, value_name = "CLAIM", conflicts_with_all = ["max_hold", "min_hold", "lock_delay", "replicas", "fsync", "no_renew", "busy_exit", "shared", "permits"])]
+    #[arg(long, value_name = "CLAIM", conflicts_with_all = ["max_hold", "min_hold", "lock_delay", "replicas", "fsync", "no_renew", "busy_exit", "shared", "permits", "any"])]
     pub claim: Option<String>,
     #[command(flatten)]
     pub share: ShareArgs,
+    #[command(flatten)]
+    pub pool: PoolArgs,
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
@@ -80,6 +82,9 @@ Several locks are acquired in the order of their names, so runs cannot deadlock,
 together. The command starts once all are held, and is terminated if one is lost. The variables describe the \
 first name on the command line; LEASEHOLD_HELD lists all.
 
+With --any, the command also gets LEASEHOLD_MEMBER, and LEASEHOLD_NAME is NAME:MEMBER. So is `name` in the report, \
+which also has `member`. A run of the same pool inside the command takes a second member.
+
 With --permits, all command lines should name the same number. If they differ, the number in use applies, and the run prints a warning; `leasehold resize` changes it.
 
 Examples:
@@ -101,6 +106,8 @@ Examples:
       beside other readers, never beside `leasehold run prices -- ./update.sh`
   leasehold run thumbnails --permits 1/5 -- ./resize.sh
       at most five at a time
+  leasehold run gpu --any 0..3 -- sh -c 'CUDA_VISIBLE_DEVICES=$LEASEHOLD_MEMBER ./train'
+      on whichever of four GPUs is free
   lock=$(leasehold acquire build --ttl 10m); eval \"$lock\"
   leasehold run build --claim $claim -- make test
   leasehold release build --claim $claim

@@ -11,7 +11,8 @@ use crate::output::stdout::{print, to_json, write_all};
 use crate::output::view::millis;
 use crate::store::client::{block_on, disconnect};
 use crate::store::{Store, warn_of_local_cooldown};
-use leasehold::Detached;
+use leasehold::diagnose::text::quoted;
+use leasehold::{Detached, LockPool};
 use serde::Serialize;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -25,8 +26,21 @@ struct AcquireOutput {
     claim: String,
     token: u64,
     lease_left_ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    member: Option<String>,
     #[serde(skip)]
     store: Store,
+}
+
+impl AcquireOutput {
+    /// Scripts pass this to `eval`, so the member is quoted if it needs to be.
+    fn to_assignments(&self) -> String {
+        let mut text = format!("claim={}\ntoken={}\n", self.claim, self.token);
+        if let Some(member) = &self.member {
+            text += &format!("member={}\n", quoted(member));
+        }
+        text
+    }
 }
 
 /// Acquires and detaches the lock, and prints its claim id.
@@ -54,7 +68,7 @@ pub fn acquire(args: Acquire) -> Result<Code, Fault> {
     let text = if args.json {
         to_json(&output)
     } else {
-        format!("claim={}\ntoken={}\n", output.claim, output.token)
+        output.to_assignments()
     };
 
     // A closed pipe is an error too: without the claim id, the lock could not be released.
@@ -102,6 +116,10 @@ pub fn fail_eval(code: Code) -> Result<(), Fault> {
 fn try_acquire(args: &Acquire) -> Result<AcquireOutput, Fault> {
     signals::block(&signals::FORWARDED).map_err(os_fault)?;
 
+    if let Some(members) = args.pool.members() {
+        LockPool::member_names(&args.name, members)?;
+    }
+
     let options = args.store.to_options();
     let store = Store::choose(&options)?;
     warn_of_local_cooldown(&options, args.policy.min_hold);
@@ -110,21 +128,27 @@ fn try_acquire(args: &Acquire) -> Result<AcquireOutput, Fault> {
         return Err(Fault::usage(message));
     }
 
-    let detached = block_on(acquire_and_detach(args, &store))?;
+    let (detached, member) = block_on(acquire_and_detach(args, &store))?;
     Ok(AcquireOutput {
         name: detached.resource.to_string(),
         claim: detached.claim.to_string(),
         token: detached.token.as_u64(),
         lease_left_ms: millis(detached.deadline.since(os::now())),
+        member,
         store,
     })
 }
 
-async fn acquire_and_detach(args: &Acquire, store: &Store) -> Result<Detached, Fault> {
+/// Also returns the member, for a pool.
+async fn acquire_and_detach(
+    args: &Acquire,
+    store: &Store,
+) -> Result<(Detached, Option<String>), Fault> {
     let signals = Signals::open().map_err(os_fault)?;
     let lock = args.policy.to_options(args.share.into());
     let request = LockRequest {
         lock,
+        members: args.pool.members(),
         waiting: args.waiting.to_options(),
         // A store does not record the TTL, so `renew` and `run --claim` read it from this name.
         program: format!(
@@ -146,6 +170,7 @@ async fn acquire_and_detach(args: &Acquire, store: &Store) -> Result<Detached, F
         }
     };
 
+    let member = guard.member().map(str::to_owned);
     let limit = client
         .time_left()
         .unwrap_or(Duration::MAX)
@@ -158,5 +183,5 @@ async fn acquire_and_detach(args: &Acquire, store: &Store) -> Result<Detached, F
     let detached = unless_signalled(&signals, detaching).await;
 
     client.disconnect().await;
-    detached
+    Ok((detached?, member))
 }

@@ -14,6 +14,7 @@ pub fn elect(args: Elect) -> Code {
         store: args.store.to_options(),
         request: LockRequest {
             lock: args.policy.to_options(Share::Mutex),
+            members: None,
             waiting: WaitOptions {
                 wait: Wait::Forever,
                 busy_exit: None,

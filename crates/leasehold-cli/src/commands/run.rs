@@ -24,6 +24,7 @@ pub fn run(args: Run) -> Code {
                 renew,
                 ..args.policy.to_options(args.share.into())
             },
+            members: args.pool.members(),
             waiting: args.waiting.to_options(),
             program: run::program_name(&args.command),
             skips_cooldown: args.reopen,

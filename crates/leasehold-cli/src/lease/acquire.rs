@@ -7,6 +7,7 @@
 
 use super::lock::{CapacityWarning, build_lock};
 use super::nested;
+use super::pool::PoolRequest;
 use crate::args::options::{LockOptions, Wait, WaitOptions};
 use crate::os::now;
 use crate::os::signals::{self, Signals};
@@ -47,6 +48,9 @@ const NESTING_INTERVAL: Duration = Duration::from_secs(1);
 /// How far a request to an unresponsive store may exceed `--wait`. Client shutdown adds 200 ms.
 const MAX_OVERRUN: Duration = Duration::from_millis(600);
 
+/// The same for a pool, whose last round over the members may itself take 500 ms.
+const MAX_POOL_OVERRUN: Duration = Duration::from_millis(1100);
+
 /// Bounds the lookup of the holder after the wait has timed out.
 const INSPECT_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -58,6 +62,8 @@ const MIN_WAIT_TIME: Duration = Duration::from_millis(100);
 pub struct LockRequest {
     /// The kind and the policy of each lock.
     pub lock: LockOptions,
+    /// The members, if the name is that of a pool (`--any`).
+    pub members: Option<Vec<String>>,
     /// How long to wait.
     pub waiting: WaitOptions,
     /// The program name that others see for the holder.
@@ -112,7 +118,8 @@ impl<'a> LockClient<'a> {
         }
     }
 
-    /// Acquires the lock `name`. After an error, [`LockClient::abort`] completes the withdrawal.
+    /// Acquires the lock `name`, or a member of that pool. After an error, [`LockClient::abort`]
+    /// completes the withdrawal.
     ///
     /// # Errors
     /// [`exit::BUSY`] if other clients held the lock until the timeout, or another [`Fault`].
@@ -141,7 +148,11 @@ impl<'a> LockClient<'a> {
         };
         // The library ends the wait at `--wait` itself. This later deadline only stops a request
         // that an unresponsive store never answers.
-        self.deadline = time_left.map_or(Instant::FAR, |left| now() + left + MAX_OVERRUN);
+        let overrun = match self.request.members {
+            Some(_) => MAX_POOL_OVERRUN,
+            None => MAX_OVERRUN,
+        };
+        self.deadline = time_left.map_or(Instant::FAR, |left| now() + left + overrun);
 
         let with_timeout = async {
             let waiting = timeout(self.deadline.since(now()), self.connect_and_wait(name));
@@ -159,6 +170,7 @@ impl<'a> LockClient<'a> {
         let client = self.connect(name).await?;
         let lock = build_lock(&client, name, &request.lock)?.full_ttl(true);
         if let Some(warning) = client.lock_warning(name)
+            && request.members.is_none()
             && !request.quiet
         {
             print_message(format_args!("warning: {warning}"));
@@ -174,6 +186,10 @@ impl<'a> LockClient<'a> {
             && !request.quiet
         {
             print_message(format_args!("warning: {warning}"));
+        }
+
+        if let Some(members) = &request.members {
+            return self.wait_for_member(&client, name, members).await;
         }
 
         if request.skips_cooldown {
@@ -211,6 +227,32 @@ impl<'a> LockClient<'a> {
             exit::BUSY,
             format!("{name} was not granted: {reason}"),
         ))
+    }
+
+    async fn wait_for_member(
+        &mut self,
+        client: &Client,
+        name: &str,
+        members: &[String],
+    ) -> Result<Guard, Fault> {
+        let request = self.request;
+        let pool = PoolRequest {
+            name,
+            members,
+            options: &request.lock,
+            skips_cooldown: request.skips_cooldown,
+        };
+        let reporting = async {
+            sleep(WAIT_MESSAGE_DELAY).await;
+            pool.print_wait();
+            pending::<Infallible>().await
+        };
+
+        tokio::select! {
+            granted = pool.acquire(client, self.time_left()) => granted,
+            never = reporting, if !request.quiet => match never {},
+            Some(error) = self.fatal.recv() => Err(error.into()),
+        }
     }
 
     /// Returns the client, to acquire `name`. If the store is down, retries while the wait lasts.

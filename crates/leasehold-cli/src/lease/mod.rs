@@ -4,5 +4,6 @@ pub mod acquire;
 pub mod detached;
 pub mod lock;
 mod nested;
+mod pool;
 pub mod run;
 mod set;

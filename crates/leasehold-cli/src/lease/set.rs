@@ -28,6 +28,16 @@ pub struct Lease {
     pub source: LeaseSource,
 }
 
+impl Lease {
+    /// Returns the member, if this run has acquired the lock through a pool.
+    pub fn member(&self) -> Option<&str> {
+        match &self.source {
+            LeaseSource::Own(guard) => guard.member(),
+            LeaseSource::Resumed(..) | LeaseSource::Outer(_) => None,
+        }
+    }
+}
+
 /// Who acquired a lock.
 #[derive(Clone, Debug)]
 pub enum LeaseSource {

@@ -111,7 +111,7 @@ async fn acquire_one(
             report.was_busy = matches!(&granted, Err(fault) if fault.code == exit::BUSY);
             let guard = granted.map_err(|fault| plan.request.waiting.apply_busy_exit(fault))?;
             return Ok(Lease {
-                name: name.into(),
+                name: guard.resource().to_string(),
                 claim: guard.claim().to_string(),
                 token: guard.token().as_u64(),
                 ttl: lock.ttl(),
@@ -140,6 +140,11 @@ fn find_outer_run(
     name: &str,
     client: &LockClient<'_>,
 ) -> Result<Option<OuterRun>, Fault> {
+    // A pool is not re-entrant, and has nothing to do with a lock of its name.
+    if plan.request.members.is_some() {
+        return Ok(None);
+    }
+
     match (OuterRun::find(name, client.store), &plan.claim) {
         (outer, Some(claim)) => Ok(outer.filter(|outer| outer.held.claim == *claim)),
         (Some(outer), None) if !outer.held.covers(plan.request.lock.share.partial_permits()) => {
@@ -180,6 +185,12 @@ fn record_grant(report: &mut RunReport, set: &LeaseSet) {
     report.waited_ms = report.waited.map(millis);
     report.claim = Some(set.first().claim.clone());
     report.token = Some(set.first().token);
+
+    if let Some(member) = set.first().member() {
+        report.member = Some(member.to_owned());
+        report.name.clone_from(&set.first().name);
+        report.names = vec![report.name.clone()];
+    }
 }
 
 /// Waits until a lock that is already held is lost. Returns the fault and the reason.

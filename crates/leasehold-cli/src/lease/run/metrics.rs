@@ -30,7 +30,7 @@ fn format_metrics(report: &RunReport) -> String {
         [report.waited, report.held, now].map(|time| time.unwrap_or_default().as_secs_f64());
     let code = report.exit_code.map_or(0.0, |code| i32::from(code).into());
 
-    let name = [label("name", &report.name)];
+    let name = [label("name", report.requested_name())];
     let set = |metric, help, value| set_gauge(metric, help, &name, value);
     render_metrics(|| {
         set(

@@ -261,6 +261,9 @@ fn command_env(plan: &RunPlan, store: &Store, set: &LeaseSet) -> Vec<(String, St
         ("LEASEHOLD_TOKEN".into(), set.first().token.to_string()),
         ("LEASEHOLD_CLAIM".into(), set.first().claim.clone()),
     ]);
+    if let Some(member) = set.first().member() {
+        variables.push(("LEASEHOLD_MEMBER".into(), member.into()));
+    }
     variables
 }
 

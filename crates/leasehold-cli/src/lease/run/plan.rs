@@ -4,7 +4,7 @@ use crate::args::options::{Share, StoreOptions};
 use crate::keeper::kill_rules::KillTimes;
 use crate::lease::acquire::LockRequest;
 use crate::output::fault::Fault;
-use leasehold::ResourceName;
+use leasehold::{LockPool, ResourceName};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -54,6 +54,15 @@ impl RunPlan {
     pub(super) fn validate(&self) -> Result<(), Fault> {
         for name in &self.names {
             ResourceName::new(name).map_err(|error| Fault::usage(error.to_string()))?;
+        }
+
+        if let Some(members) = &self.request.members {
+            if self.names.len() > 1 {
+                return Err(Fault::usage(
+                    "--any is for one pool, not for several names: separate its members with commas, and quote a list that has spaces",
+                ));
+            }
+            LockPool::member_names(&self.names[0], members)?;
         }
 
         // The shell splits `--permits 1 / 5`, so the slash arrives as a lock name.

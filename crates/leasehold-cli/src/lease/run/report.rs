@@ -15,6 +15,9 @@ pub struct RunReport {
     pub name: String,
     /// All locks.
     pub names: Vec<String>,
+    /// The member that a pool granted. `name` is then its full name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member: Option<String>,
     /// The time of the request.
     pub asked_at: String,
     /// The time when the lock was granted, or joined.
@@ -74,6 +77,12 @@ impl RunReport {
             asked_at: timestamp(),
             ..RunReport::default()
         }
+    }
+
+    /// Returns the name on the command line, which for a pool is the same in every run.
+    pub fn requested_name(&self) -> &str {
+        let suffix_length = self.member.as_ref().map_or(0, |member| member.len() + 1);
+        &self.name[..self.name.len() - suffix_length]
     }
 
     /// True if `elect` should campaign again: the run exited with `code` because it lost its lock,

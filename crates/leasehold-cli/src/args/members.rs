@@ -1,0 +1,97 @@
+//! The option `--any`, which lists the members of a pool.
+
+use clap::Args;
+use leasehold::LockPool;
+
+/// The members of a pool. Without the option, the name is that of a lock.
+#[derive(Clone, Debug, Args)]
+pub struct PoolArgs {
+    /// Use NAME as a pool, and take any one of the locks NAME:MEMBER: red,green,blue, or 0..3 for a
+    /// range that includes both ends
+    #[arg(long, value_name = "MEMBERS", value_parser = parse_members, conflicts_with_all = ["shared", "permits"])]
+    any: Option<Members>,
+}
+
+/// A type of its own, since clap would take a `Vec` for an option that is repeated.
+#[derive(Clone, Debug)]
+struct Members(Vec<String>);
+
+impl PoolArgs {
+    /// Returns the members, if the option was given.
+    pub fn members(&self) -> Option<Vec<String>> {
+        self.any.clone().map(|members| members.0)
+    }
+}
+
+/// The ASCII comma, and those of Chinese and Japanese keyboards.
+const COMMAS: [char; 3] = [',', '，', '、'];
+
+/// `cmd.exe` and env files keep quotes.
+const QUOTES: [char; 6] = ['\'', '"', '“', '”', '‘', '’'];
+
+fn parse_members(text: &str) -> Result<Members, String> {
+    // Many languages print a list in brackets.
+    let inner = text
+        .trim()
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'));
+    let text = inner.filter(|inner| !inner.contains(']')).unwrap_or(text);
+
+    let mut members = Vec::new();
+    for item in text.split(COMMAS) {
+        let item = item.trim_matches(|c: char| c.is_whitespace() || QUOTES.contains(&c));
+        if let Some((first, last)) = item.split_once("..") {
+            members.extend(parse_range(first.trim(), last.trim())?);
+        } else if !item.is_empty() {
+            if !text.contains(COMMAS) {
+                check_only_member(item)?;
+            }
+            members.push(item.to_owned());
+        }
+    }
+
+    members.sort();
+    members.dedup();
+    Ok(Members(members))
+}
+
+/// Leading zeros are kept, so `08..10` is `08,09,10`.
+fn parse_range(first: &str, last: &str) -> Result<Vec<String>, String> {
+    let (Ok(start), Ok(end)) = (first.parse::<u64>(), last.parse::<u64>()) else {
+        return Err("a range has two whole numbers, such as 0..3".into());
+    };
+    if end < start {
+        return Err(format!("write the smaller number first: {last}..{first}"));
+    }
+
+    let max = LockPool::MAX_MEMBERS;
+    if end - start >= max as u64 {
+        return Err(format!("a pool can have at most {max} members"));
+    }
+
+    let width = if first.starts_with('0') {
+        first.len()
+    } else {
+        0
+    };
+    Ok((start..=end)
+        .map(|number| format!("{number:0width$}"))
+        .collect())
+}
+
+/// A list with another separator would silently be a pool of one, whose member does not exist.
+fn check_only_member(item: &str) -> Result<(), String> {
+    let is_number = |text: &str| text.parse::<u64>().is_ok();
+    let advice = match item.split_once(['-', '–', '…']) {
+        Some((first, last)) if is_number(first) && is_number(last) => {
+            format!("write a range as {first}..{last}")
+        }
+        _ if item.contains(|c: char| c.is_whitespace() || ";|".contains(c)) => {
+            "separate the members with commas".into()
+        }
+        _ => return Ok(()),
+    };
+    Err(format!(
+        "{advice}, or add a comma if this is a single member"
+    ))
+}
