@@ -20,6 +20,10 @@ const MAX_PAUSE_INTERVAL: Duration = Duration::from_secs(1);
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(5);
 const COSTLY_ATTEMPT_INTERVAL: Duration = Duration::from_millis(200);
 
+/// In a larger pool, the engine may forget between two rounds that a member is busy. An attempt
+/// then takes two requests, so its interval is doubled.
+const MAX_SMALL_POOL_SIZE: usize = 100;
+
 /// A waiter tries this many members even after its timeout. The waiter ahead of it may have
 /// crashed, and then a pool with free members must not look busy.
 const LAST_ROUND_SIZE: usize = 16;
@@ -155,11 +159,16 @@ impl<'a> MemberSearch<'a> {
     }
 
     fn attempt_interval(&self) -> Duration {
-        if has_costly_requests(self.pool.template.session()) {
+        let interval = if has_costly_requests(self.pool.template.session()) {
             COSTLY_ATTEMPT_INTERVAL
         } else {
             ATTEMPT_INTERVAL
+        };
+
+        if self.pool.members.len() > MAX_SMALL_POOL_SIZE {
+            return interval * 2;
         }
+        interval
     }
 
     fn now(&self) -> Instant {
