@@ -5,7 +5,7 @@ use std::io;
 
 /// A group, and the beginnings of the names of its tests. The comments say what covers them by
 /// default. A test of what is special about a store does not belong here.
-const COMBINATIONS: [(&str, &[&str]); 11] = [
+const COMBINATIONS: [(&str, &[&str]); 12] = [
     // These send thousands of requests that each take milliseconds. All four stores share the
     // record engine with PostgreSQL and MySQL, and their own groups check exclusion under faults.
     (
@@ -33,6 +33,17 @@ const COMBINATIONS: [(&str, &[&str]); 11] = [
         &["kinds::kubernetes", "kinds::objects", "kinds::zookeeper"],
     ),
     ("network", &["network::kubernetes"]),
+    (
+        "pools",
+        &[
+            "pools::stores::cluster",
+            "pools::stores::kubernetes",
+            "pools::stores::mysql",
+            "pools::stores::objects",
+            "pools::stores::sqlite",
+            "pools::stores::zookeeper",
+        ],
+    ),
     (
         "rivals",
         &[

@@ -87,7 +87,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         "ageing" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Faketime]],
         "tls" => &[&DEBIAN_STORES, &[Openssl]],
         "tls_renewal" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Nginx, Openssl]],
-        "conformance" | "kinds" | "network" | "read_only" | "slow_lookups" | "stores"
+        "conformance" | "kinds" | "network" | "pools" | "read_only" | "slow_lookups" | "stores"
         | "verify" => &[&DEBIAN_STORES, &CLOUD_STORES],
         "mixed_fleet" => &[&DEBIAN_STORES, &CLOUD_STORES, &[UserNamespaces]],
         "verify_restarts" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Galera, Pgbouncer]],

@@ -47,6 +47,7 @@ mod mixed_fleet;
 mod nested;
 #[cfg(feature = "_servers")]
 mod page;
+mod pools;
 mod portable;
 #[cfg(feature = "_servers")]
 mod read_only;

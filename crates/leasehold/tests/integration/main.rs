@@ -73,6 +73,7 @@ mod objects;
 #[cfg(feature = "_servers")]
 mod performance;
 mod permits;
+mod pools;
 #[cfg(feature = "_servers")]
 mod postgres;
 #[cfg(feature = "_servers")]
