@@ -23,6 +23,8 @@ const SHARED_HOLD: Duration = Duration::from_millis(20);
 pub const READ_LOCK: &str = "readers";
 /// Workers take a lock whose name is this and a number as a semaphore with so many permits.
 pub const SEMAPHORE_PREFIX: &str = "permits:";
+/// The Rust worker takes a lock whose name is this and a number as a pool with so many members.
+pub const POOL_PREFIX: &str = "pool:";
 
 /// A round trip within one data centre.
 const CLIENT_DELAY: Duration = Duration::from_micros(500);
@@ -68,6 +70,7 @@ pub enum LockKind {
     Mutex,
     Readers,
     Permits(usize),
+    Pool(usize),
 }
 
 /// A goal for Leasehold. Ratios refer to the first peer.
@@ -76,6 +79,11 @@ pub enum Target {
     IdleRoundTrips(f64),
     HoldRatio(f64),
     HandOffRatio(f64),
+    /// The share of the time for which members are held, and the longest wait.
+    Pool {
+        min_busy: f64,
+        max_wait: Duration,
+    },
 }
 
 /// A lock implementation. Its serialized name is part of the workers' protocol.
@@ -92,6 +100,8 @@ pub enum Contender {
     PolledKey,
     LuaQueue,
     PolledTable,
+    /// Tries each member of a pool without waiting, and sleeps.
+    PolledMembers,
     AdvisoryLock,
     GetLock,
     LockService,
@@ -124,8 +134,28 @@ pub fn on_page() -> Vec<Comparison> {
     all.extend([
         replicated("hot-lock", 8, SALE_HOLD, Some(0.9)),
         replicated("one-caller", 1, Duration::ZERO, None),
+        pool(Store::Redis),
+        pool(Store::Postgres),
     ]);
     all
+}
+
+fn pool(store: Store) -> Comparison {
+    let case = Case {
+        kind: LockKind::Pool(4),
+        delay: Some(Duration::from_millis(2)),
+        duration: Duration::from_secs(10),
+        target: Some(Target::Pool {
+            min_busy: 0.85,
+            max_wait: Duration::from_secs(1),
+        }),
+        ..Case::one_lock(12, 1)
+    };
+    let name = format!("pools/{store:?}");
+    Comparison {
+        hold: Duration::from_millis(200),
+        ..Comparison::new(&name, store, &[Contender::PolledMembers], &[case])
+    }
 }
 
 /// `replicas=auto` against Redisson, which waits for a replica by default.
@@ -346,6 +376,7 @@ impl Case {
             LockKind::Mutex => self.mutex_label(),
             LockKind::Readers => format!("{size} readers"),
             LockKind::Permits(permits) => format!("{size} callers, {permits} permits"),
+            LockKind::Pool(members) => format!("{size} callers, {members} members"),
         }
     }
 
@@ -364,6 +395,7 @@ impl Case {
             LockKind::Mutex => format!("item:{}", if self.one_lock { 0 } else { caller }),
             LockKind::Readers => READ_LOCK.to_owned(),
             LockKind::Permits(permits) => format!("{SEMAPHORE_PREFIX}{permits}"),
+            LockKind::Pool(members) => format!("{POOL_PREFIX}{members}"),
         };
         (0..self.callers).map(name).collect()
     }
@@ -379,6 +411,7 @@ impl Contender {
             Contender::PolledKey => "polled key",
             Contender::LuaQueue => "Lua queue",
             Contender::PolledTable => "polled table",
+            Contender::PolledMembers => "loop",
             Contender::AdvisoryLock => "advisory lock",
             Contender::GetLock => "GET_LOCK",
             Contender::LockService => "lock service",

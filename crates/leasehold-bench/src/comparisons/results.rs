@@ -101,6 +101,16 @@ impl CaseRuns {
         Some(match self.case.target? {
             Target::HoldRatio(min) => at_least(min, "holds/s", |sample| sample.holds),
             Target::HandOffRatio(min) => at_least(min, "hand-offs/s", |sample| sample.hand_offs),
+            Target::Pool { min_busy, max_wait } => {
+                let busy = self.median(OURS, |sample| sample.busy);
+                let wait = self.median(OURS, |sample| sample.longest_wait);
+                Check::new(
+                    name("members busy, longest wait"),
+                    format!("≥ {min_busy}, ≤ {max_wait:?}"),
+                    format!("{}, {}", table::number(busy), table::time(wait)),
+                    busy >= min_busy && wait <= max_wait.as_nanos() as f64,
+                )
+            }
             Target::IdleRoundTrips(max) => {
                 let idle = self.idle_round_trips(OURS);
                 Check::new(

@@ -1,6 +1,7 @@
 //! The Rust worker of the comparisons. `workers` describes its protocol.
 
-use super::plan::{Contender, READ_LOCK, SALE_TIMEOUT, SEMAPHORE_PREFIX};
+use super::plan::{Contender, POOL_PREFIX, READ_LOCK, SALE_TIMEOUT, SEMAPHORE_PREFIX};
+use crate::contenders::pool::AnyMember;
 use crate::contenders::{Locker, USUAL_POLL_INTERVAL, bare, fifo, ours};
 #[cfg(feature = "rivals")]
 use crate::contenders::{etcd_lock::EtcdLock, sql::SqlLock};
@@ -56,6 +57,20 @@ async fn connect(
     names: &[String],
 ) -> Result<Box<dyn Callers>, Error> {
     match contender {
+        Contender::Leasehold if names[0].starts_with(POOL_PREFIX) => {
+            let client = Client::connect(url).await?;
+            each(names, async |name| {
+                AnyMember::pool(&client, name, pool_size(name)?)
+            })
+            .await
+        }
+        Contender::PolledMembers => {
+            let client = Client::connect(url).await?;
+            each(names, async |name| {
+                AnyMember::polled(&client, name, pool_size(name)?)
+            })
+            .await
+        }
         Contender::Leasehold => {
             let client = Client::connect(url).await?;
             each(names, async |name| {
@@ -97,6 +112,10 @@ async fn connect(
         #[cfg(not(feature = "rivals"))]
         _ => Err("built without the feature `rivals`".into()),
     }
+}
+
+fn pool_size(name: &str) -> Result<usize, Error> {
+    Ok(name.trim_start_matches(POOL_PREFIX).parse()?)
 }
 
 fn lock_of(client: &Client, name: &str) -> Result<Lock, Error> {
@@ -161,6 +180,7 @@ async fn cycle<L: Locker>(mut lock: L, end: u64, hold: Duration) -> Result<(L, H
         let token = lock.acquire().await?;
         let granted = clock::now();
         if !hold.is_zero() {
+            let hold = lock.hold_time(hold);
             // Tokio's timer would add about a millisecond.
             tokio::task::spawn_blocking(move || thread::sleep(hold)).await?;
         }

@@ -5,6 +5,7 @@ use crate::check::Record;
 use crate::stats::jain_index;
 use crate::{Error, check};
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 /// One hold, as a worker reports it.
 #[derive(Clone, Copy, Debug, Deserialize)]
@@ -28,6 +29,9 @@ pub struct Sample {
     pub hand_offs: f64,
     /// On one lock: the mean time between two holds.
     pub idle: f64,
+    /// On a pool: the share of the time for which its members are held.
+    #[serde(default)]
+    pub busy: f64,
 }
 
 impl Sample {
@@ -62,6 +66,7 @@ impl Sample {
 
         // The callers are still arriving during the first fifth.
         let window = start + length / 5..end;
+        let busy = busy_share(&all, &window, case.kind);
         all.retain(|record| window.contains(&record.start));
         let window_ns = (window.end - window.start) as f64;
         let held: u64 = all
@@ -80,8 +85,22 @@ impl Sample {
             fairness: jain_index(&shares),
             hand_offs: hand_offs.count() as f64 * 1e9 / window_ns,
             idle: (window_ns - held as f64) / all.len().max(1) as f64,
+            busy,
         })
     }
+}
+
+fn busy_share(holds: &[Record], window: &Range<u64>, kind: LockKind) -> f64 {
+    let LockKind::Pool(members) = kind else {
+        return 0.0;
+    };
+
+    let clamp = |instant: u64| instant.clamp(window.start, window.end);
+    let held: u64 = holds
+        .iter()
+        .map(|hold| clamp(hold.end) - clamp(hold.start))
+        .sum();
+    held as f64 / (window.end - window.start) as f64 / members as f64
 }
 
 fn find_violation(holds: &[Record], kind: LockKind) -> Option<String> {
@@ -90,7 +109,7 @@ fn find_violation(holds: &[Record], kind: LockKind) -> Option<String> {
             .first()
             .map(ToString::to_string),
         LockKind::Readers => None,
-        LockKind::Permits(permits) => {
+        LockKind::Permits(permits) | LockKind::Pool(permits) => {
             let holders_at = |at| {
                 holds
                     .iter()
@@ -144,6 +163,17 @@ mod tests {
 
         assert!(sample(response, with_permits(2)).is_err());
         assert!(sample(response, with_permits(3)).is_ok());
+    }
+
+    #[test]
+    fn members_are_busy_only_within_the_window() {
+        let response = "[[[0, 0, 600]], [[0, 200, 1500]]]";
+        let case = Case {
+            kind: LockKind::Pool(2),
+            ..Case::one_lock(2, 1)
+        };
+
+        assert_eq!([sample(response, case).unwrap().busy], [0.75]);
     }
 
     #[test]

@@ -5,6 +5,7 @@ pub mod bare;
 pub mod etcd_lock;
 pub mod fifo;
 pub mod ours;
+pub mod pool;
 #[cfg(feature = "rivals")]
 pub mod sql;
 
@@ -25,4 +26,9 @@ pub trait Locker: Send + 'static {
 
     /// Releases the lock and waits for the reply.
     fn release(&mut self) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Returns how long the next hold lasts.
+    fn hold_time(&self, mean: Duration) -> Duration {
+        mean
+    }
 }

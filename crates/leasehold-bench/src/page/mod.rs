@@ -67,6 +67,7 @@ fn render(template: &str, all: &[Measurement]) -> String {
         ("{many_process_ratios}", ratios_to_polled(&sales, 2)),
         ("{timeouts}", timeout_table(&named(all, "timeouts/"))),
         ("{shared}", shared_table(&named(all, "shared/"))),
+        ("{pools}", pool_table(&named(all, "pools/"))),
         ("{replicated}", shared_table(&named(all, "replicated/"))),
         ("{clients}", client_table(&named(all, "clients/"))),
         ("{drop_in}", client_table(&named(all, "drop-in/"))),
@@ -289,6 +290,21 @@ fn shared_table(comparisons: &[&Measurement]) -> String {
                 None => Default::default(),
             });
             rows.push(row);
+        }
+    }
+    table::render(&rows)
+}
+
+fn pool_table(pools: &[&Measurement]) -> String {
+    let mut rows = header(&["Way", "Members busy", "Longest wait, ms"]);
+    for one in pools {
+        let runs = &one.cases[0];
+        for (index, name) in one.contenders.iter().enumerate() {
+            rows.push(vec![
+                format!("{}: {name}", one.store.label()),
+                traffic::percent(runs.median(index, |sample| sample.busy)),
+                two_digits(runs.median(index, |sample| sample.longest_wait / 1e6)),
+            ]);
         }
     }
     table::render(&rows)
