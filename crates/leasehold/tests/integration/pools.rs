@@ -264,6 +264,23 @@ async fn waiter_behind_a_stuck_one_gets_a_last_round() {
 }
 
 #[tokio::test]
+async fn member_that_is_freed_in_the_last_pause_is_granted() {
+    let store = MemoryStore::new();
+    let pool = connect(&store).await.pool("gpu", 0..4).unwrap();
+    let mut guards = take_all(&pool).await;
+    let timeout = Duration::from_secs(5);
+
+    let release = async {
+        tokio::time::sleep(timeout - Duration::from_millis(20)).await;
+        drop(guards.pop());
+    };
+    // The release is polled first, so that it precedes the last round also after a stall.
+    let ((), granted) = tokio::join!(biased; release, pool.acquire_timeout(timeout));
+
+    assert!(granted.unwrap().is_some());
+}
+
+#[tokio::test]
 async fn last_round_tries_at_most_sixteen_members() {
     let client = connect(&MemoryStore::new()).await;
     let pool = client.pool("gpu", 0..1024).unwrap();

@@ -24,8 +24,8 @@ const COSTLY_ATTEMPT_INTERVAL: Duration = Duration::from_millis(200);
 /// then takes two requests, so its interval is doubled.
 const MAX_SMALL_POOL_SIZE: usize = 100;
 
-/// A waiter tries this many members even after its timeout. The waiter ahead of it may have
-/// crashed, and then a pool with free members must not look busy.
+/// A waiter tries this many members at its timeout. One may have become free during its last pause,
+/// or the waiter ahead of it may have crashed, and then the pool must not look busy.
 const LAST_ROUND_SIZE: usize = 16;
 
 /// How long those attempts may outlast the timeout.
@@ -103,9 +103,14 @@ impl<'a> MemberSearch<'a> {
         // The turn can come after the deadline, if the client first had to reconnect.
         let cutoff = deadline.max(self.now()) + LAST_ROUND_TIMEOUT;
         let mut was_busy = false;
+        let mut max_attempts = usize::MAX;
 
         loop {
             let sent_at = self.now();
+            if sent_at >= deadline {
+                max_attempts = max_attempts.min(self.attempts + size.min(LAST_ROUND_SIZE));
+            }
+
             let failure = match self.try_next(cutoff).await {
                 Ok(Some(guard)) => return Ok(Some(guard)),
                 Ok(None) => None,
@@ -116,26 +121,31 @@ impl<'a> MemberSearch<'a> {
             };
             was_busy = failure.is_none();
 
-            // A failure pauses too, so that an outage is not met with a flood of claims.
-            let mut next_at = self.now();
-            if failure.is_some() || self.attempts.is_multiple_of(size) {
-                next_at = next_at + self.pause();
-            }
-            if self.attempts >= size {
-                next_at = next_at.max(sent_at + self.attempt_interval());
+            let next_at = self.next_attempt_at(sent_at, deadline, was_busy);
+            if self.attempts >= max_attempts || next_at >= cutoff {
+                return failure.map_or(Ok(None), Err);
             }
 
-            let delay = next_at.min(deadline).since(self.now());
+            let delay = next_at.since(self.now());
             if !delay.is_zero() {
                 self.driver.runtime().sleep_anywhere(delay).await;
             }
-
-            let has_tried_enough = self.attempts >= size.min(LAST_ROUND_SIZE);
-            let end = if has_tried_enough { deadline } else { cutoff };
-            if self.now() >= end {
-                return failure.map_or(Ok(None), Err);
-            }
         }
+    }
+
+    /// A pause ends at the `deadline`, but the limit on the rate applies to the last round too.
+    fn next_attempt_at(&self, sent_at: Instant, deadline: Instant, was_busy: bool) -> Instant {
+        let size = self.pool.members.len();
+        let mut next_at = self.now();
+
+        // A failure pauses too, so that an outage is not met with a flood of claims.
+        if !was_busy || self.attempts.is_multiple_of(size) {
+            next_at = next_at.max(deadline.min(next_at + self.pause()));
+        }
+        if self.attempts >= size {
+            next_at = next_at.max(sent_at + self.attempt_interval());
+        }
+        next_at
     }
 
     /// Tries the next member as a probe, so that observers count no failed attempt if it is busy.
