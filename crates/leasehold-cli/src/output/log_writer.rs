@@ -23,30 +23,26 @@ const MAX_PENDING_LINES: usize = 10_000;
 static QUEUE: Mutex<Queue> = Mutex::new(Queue {
     lines: VecDeque::new(),
     dropped_lines: 0,
-    has_thread: false,
     is_stalled: false,
 });
 
-/// Notified when a line is added, and when the last one has been written.
-static CHANGED: Condvar = Condvar::new();
+/// Notified when the last line has been written.
+static WRITTEN: Condvar = Condvar::new();
 
 struct Queue {
-    /// The first line stays here while it is being written.
+    /// The first line stays here while it is being written. The thread runs only while there are
+    /// lines, so that it does not count against a limit on processes when the command starts.
     lines: VecDeque<String>,
     dropped_lines: usize,
-    has_thread: bool,
     is_stalled: bool,
 }
 
 /// Writes `line` after all earlier ones. Ignores write errors.
 pub(super) fn write(line: String) {
     let mut queue = lock_queue();
-    if !queue.has_thread {
-        queue.has_thread = start_thread().is_ok();
-    }
 
     // At a limit on threads, this line may be the one that explains the shortage.
-    if !queue.has_thread {
+    if queue.lines.is_empty() && start_thread().is_err() {
         let _ = io::stderr().write_all(line.as_bytes());
         return;
     }
@@ -56,7 +52,6 @@ pub(super) fn write(line: String) {
         return;
     }
     queue.lines.push_back(line);
-    CHANGED.notify_all();
 
     if !queue.is_stalled {
         let mut queue = wait_until_written(queue, WRITE_TIMEOUT);
@@ -78,7 +73,7 @@ fn lock_queue() -> MutexGuard<'static, Queue> {
 }
 
 fn wait_until_written(queue: MutexGuard<'_, Queue>, timeout: Duration) -> MutexGuard<'_, Queue> {
-    let waited = CHANGED.wait_timeout_while(queue, timeout, |queue| !queue.lines.is_empty());
+    let waited = WRITTEN.wait_timeout_while(queue, timeout, |queue| !queue.lines.is_empty());
     waited.unwrap_or_else(PoisonError::into_inner).0
 }
 
@@ -90,8 +85,7 @@ fn start_thread() -> io::Result<()> {
 
 fn write_lines() {
     loop {
-        let queue = CHANGED.wait_while(lock_queue(), |queue| queue.lines.is_empty());
-        let line = queue.unwrap_or_else(PoisonError::into_inner).lines[0].clone();
+        let line = lock_queue().lines[0].clone();
         let _ = io::stderr().write_all(line.as_bytes());
 
         let mut queue = lock_queue();
@@ -104,7 +98,8 @@ fn write_lines() {
 
         if queue.lines.is_empty() {
             queue.is_stalled = false;
-            CHANGED.notify_all();
+            WRITTEN.notify_all();
+            return;
         }
     }
 }
