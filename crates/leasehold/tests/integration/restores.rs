@@ -46,7 +46,7 @@ async fn assert_tokens_increase(url: &str, restore: impl Fn()) {
     let before = next_token(&client).await;
     restore();
     let burst = (0..30).map(async |number| {
-        let lock = client.semaphore(&format!("b{}", number / 3), 3).unwrap();
+        let lock = client.semaphore(format!("b{}", number / 3), 3).unwrap();
         lock.acquire_timeout(TIMEOUT).await.unwrap().unwrap()
     });
     for guard in join_all(burst).await {

@@ -56,8 +56,11 @@ impl ServerSettings {
         let driver_limit = conn.opts().max_allowed_packet().unwrap_or(usize::MAX);
         let max_packet = driver_limit.min(server_limit);
         let is_galera = is_galera(conn).await?;
-        // The writers of a cluster, as in Group Replication, each draw every n-th number.
-        let has_one_counter = has_step_of_one && !is_galera && !products::is_distributed(&version);
+        // The writers of a cluster usually each draw every n-th number.
+        let has_one_counter = has_step_of_one
+            && !is_galera
+            && !products::is_distributed(&version)
+            && (is_mariadb || !has_several_primaries(conn).await?);
         let has_counter_per_server = products::has_counter_per_server(conn, &version).await?;
         Ok(ServerSettings {
             address,
@@ -92,6 +95,13 @@ impl ServerSettings {
         }
         warnings
     }
+}
+
+/// True for Group Replication in multi-primary mode.
+async fn has_several_primaries(conn: &mut Conn) -> Result<bool, MyError> {
+    let sql = "SHOW VARIABLES LIKE 'group_replication_single_primary_mode'";
+    let row: Option<(String, String)> = conn.query_first(sql).await?;
+    Ok(row.is_some_and(|(_, value)| value == "OFF"))
 }
 
 /// Other servers lack this variable, so `SELECT` would fail there.

@@ -99,7 +99,7 @@ impl LowTokens {
         }
 
         let warning = format!(
-            "tokens have fallen from {seen} to {}, and the database's counter cannot be raised that far, as when its clock is behind: fences may reject holders until you reset them",
+            "tokens have fallen from {seen} to {}, and the database's counter cannot be raised that far, as when its clock is behind or this user may not raise it: fences may reject holders until you reset them",
             grant.token.counter()
         );
         #[cfg(feature = "tracing")]
