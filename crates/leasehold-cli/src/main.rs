@@ -57,7 +57,9 @@ fn run(argv: &[OsString]) -> ExitCode {
 
     match args::Cli::try_parse_from(argv) {
         Ok(cli) => {
-            for warning in args::names::name_warnings(&cli.command, argv) {
+            let mut warnings = args::names::name_warnings(&cli.command, argv);
+            warnings.extend(args::names::member_warning(&cli.command));
+            for warning in warnings {
                 stderr::print_message(format_args!("warning: {warning}"));
             }
 

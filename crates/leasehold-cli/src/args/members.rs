@@ -21,6 +21,26 @@ impl PoolArgs {
     pub fn members(&self) -> Option<Vec<String>> {
         self.any.clone().map(|members| members.0)
     }
+
+    /// Returns a warning if a member is probably a mistyped range. It may be a valid name.
+    pub fn warning(&self) -> Option<String> {
+        let members = &self.any.as_ref()?.0;
+        if let [only] = &members[..]
+            && let Ok(size @ 2..) = only.parse::<u64>()
+        {
+            return Some(format!(
+                "the pool has the single member {size}; for {size} members, write --any 0..{}",
+                size - 1
+            ));
+        }
+
+        members.iter().find_map(|member| {
+            let (first, last) = split_range(member)?;
+            Some(format!(
+                "{member} is taken as one member; write a range as {first}..{last}"
+            ))
+        })
+    }
 }
 
 /// The ASCII comma, and those of Chinese and Japanese keyboards.
@@ -30,12 +50,7 @@ const COMMAS: [char; 3] = [',', '，', '、'];
 const QUOTES: [char; 6] = ['\'', '"', '“', '”', '‘', '’'];
 
 fn parse_members(text: &str) -> Result<Members, String> {
-    // Many languages print a list in brackets.
-    let inner = text
-        .trim()
-        .strip_prefix('[')
-        .and_then(|rest| rest.strip_suffix(']'));
-    let text = inner.filter(|inner| !inner.contains(']')).unwrap_or(text);
+    let text = strip_brackets(text);
 
     let mut members = Vec::new();
     for item in text.split(COMMAS) {
@@ -53,6 +68,27 @@ fn parse_members(text: &str) -> Result<Members, String> {
     members.sort();
     members.dedup();
     Ok(Members(members))
+}
+
+/// Many languages print a list in brackets.
+fn strip_brackets(text: &str) -> &str {
+    for (open, close) in [('[', ']'), ('{', '}'), ('(', ')')] {
+        if let Some(rest) = text.trim().strip_prefix(open)
+            && let Some(inner) = rest.strip_suffix(close)
+            && !inner.contains(close)
+        {
+            return inner;
+        }
+    }
+    text
+}
+
+/// Returns the ends of a range in another notation, such as `0-3` or `0:3`.
+fn split_range(item: &str) -> Option<(u64, u64)> {
+    let (first, last) = item.split_once(['-', '–', '…', ':'])?;
+    let first = first.parse().ok()?;
+    let last = last.parse().ok()?;
+    (first < last).then_some((first, last))
 }
 
 /// Leading zeros are kept, so `08..10` is `08,09,10`.
@@ -81,11 +117,8 @@ fn parse_range(first: &str, last: &str) -> Result<Vec<String>, String> {
 
 /// A list with another separator would silently be a pool of one, whose member does not exist.
 fn check_only_member(item: &str) -> Result<(), String> {
-    let is_number = |text: &str| text.parse::<u64>().is_ok();
-    let advice = match item.split_once(['-', '–', '…']) {
-        Some((first, last)) if is_number(first) && is_number(last) => {
-            format!("write a range as {first}..{last}")
-        }
+    let advice = match split_range(item) {
+        Some((first, last)) => format!("write a range as {first}..{last}"),
         _ if item.contains(|c: char| c.is_whitespace() || ";|".contains(c)) => {
             "separate the members with commas".into()
         }

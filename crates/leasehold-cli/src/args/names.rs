@@ -54,6 +54,15 @@ pub fn name_warnings(command: &Command, argv: &[OsString]) -> Vec<String> {
     positions.iter().filter_map(warning).collect()
 }
 
+/// Returns a warning for a suspicious member of a pool.
+pub fn member_warning(command: &Command) -> Option<String> {
+    match command {
+        Command::Run(args) if !args.store.quiet => args.pool.warning(),
+        Command::Acquire(args) if !args.store.quiet => args.pool.warning(),
+        _ => None,
+    }
+}
+
 fn names_to_check(command: &Command) -> &[String] {
     let (names, store) = match command {
         Command::Run(args) => (&args.names[..], &args.store),

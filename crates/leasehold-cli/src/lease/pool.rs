@@ -56,14 +56,12 @@ impl PoolRequest<'_> {
     }
 
     fn busy_fault(self) -> Fault {
-        let reason = match self.members.len() {
-            1 => "the only member of the pool is busy".into(),
-            size => format!("all {size} members of the pool are busy"),
-        };
-        Fault::new(
-            exit::BUSY,
-            format!("{} was not granted: {reason}", self.name),
-        )
+        let message = format!(
+            "{} was not granted: no member of the pool (size {}) was found free",
+            self.name,
+            self.members.len()
+        );
+        Fault::new(exit::BUSY, message)
     }
 
     /// Tells the user what the command waits for.

@@ -346,7 +346,7 @@ async fn using_releases_and_names_a_busy_pool_with_its_size() {
     assert_eq!(error.kind(), ErrorKind::Busy);
     assert_eq!(
         error.to_string(),
-        "all 2 members of the pool are busy (resource \"gpu\")"
+        "no member of the pool (size 2) was found free (resource \"gpu\")"
     );
 }
 

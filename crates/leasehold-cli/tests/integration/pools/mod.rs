@@ -150,6 +150,27 @@ fn mistakes_are_usage_errors_even_if_the_store_is_down() {
 }
 
 #[test]
+fn list_in_another_notation_works_or_gets_a_warning() {
+    let dir = TestDir::new();
+    let run = |members| {
+        let script = "echo $LEASEHOLD_MEMBER";
+        dir.output(&["run", "gpu", "--any", members, "--", "sh", "-c", script])
+    };
+
+    for members in ["{a,a}", "(a, a)", "[a]"] {
+        assert_eq!(out(&run(members)), "a\n", "{members}");
+    }
+    for (members, advice) in [("0-3,6", "0..3"), ("0:3,6", "0..3"), ("4", "--any 0..3")] {
+        let output = run(members);
+        assert_eq!(code(&output), 0, "{members}");
+        assert!(err(&output).contains(advice), "{output:?}");
+    }
+    for members in ["0", "2,4", "2026-01,2026-02", "eu-1,eu-2"] {
+        assert_eq!(err(&run(members)), "", "{members}");
+    }
+}
+
+#[test]
 fn busy_pool_is_named_with_its_size_until_it_is_reopened() {
     let dir = TestDir::new();
     let job = |options: &str| {
@@ -162,7 +183,7 @@ fn busy_pool_is_named_with_its_size_until_it_is_reopened() {
     let timed_out = job("--wait 3s --busy-exit 3");
     let reopened = job("--wait 0s --reopen");
 
-    let message = "gpu was not granted: all 2 members of the pool are busy";
+    let message = "gpu was not granted: no member of the pool (size 2) was found free";
     assert_eq!([code(&busy), code(&timed_out), code(&reopened)], [75, 3, 0]);
     assert!(err(&busy).contains(message), "{}", err(&busy));
     assert!(err(&timed_out).contains("waiting for gpu"));

@@ -156,10 +156,9 @@ impl LockPool {
     }
 
     fn busy_error(&self) -> Error {
-        let message = match self.members.len() {
-            1 => "the only member of the pool is busy".into(),
-            size => format!("all {size} members of the pool are busy"),
-        };
+        // A short wait may end before it has tried each member of a large pool.
+        let size = self.members.len();
+        let message = format!("no member of the pool (size {size}) was found free");
         Error::new(ErrorKind::Busy, message).with_resource(&self.name)
     }
 
