@@ -77,6 +77,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         "etcd" => &[&[Etcd, Nginx]],
         "etcd_restarts" => &[&[Etcd37, Openssl]],
         "zookeeper" => &[&[Zookeeper]],
+        "read_floods" => &[&SQL, &[Pgbouncer, Zookeeper]],
         "recovery" => &[&[Redis, Zookeeper]],
         "objects" => &[&[Minio]],
         "kubernetes" | "kubernetes_config" => &[&[Kubernetes]],
