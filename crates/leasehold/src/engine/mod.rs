@@ -220,6 +220,12 @@ pub trait Engine: Send + Sync + fmt::Debug {
     #[doc(hidden)]
     fn set_wait_deadline(&self, _claim: ClaimId, _deadline: Instant) {}
 
+    /// The longest lease that the store accepts, with its lock delay.
+    #[doc(hidden)]
+    fn max_lease(&self) -> Duration {
+        Duration::MAX
+    }
+
     /// True if locks can move to another store, which does not know their cooldowns.
     #[doc(hidden)]
     fn can_switch_stores(&self) -> bool {

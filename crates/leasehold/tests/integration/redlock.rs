@@ -710,3 +710,17 @@ async fn doctor_keeps_its_test_lock_within_max_ttl() {
         "{mutex:?}"
     );
 }
+
+#[tokio::test]
+async fn pool_works_with_a_max_ttl_below_that_of_its_queue() {
+    let servers = Servers::start(3);
+    let client = Client::connect(&servers.url("?max_ttl=5s")).await.unwrap();
+    let pool = client.pool("gpu", 0..2).unwrap();
+
+    let guard = pool
+        .with(|lock| lock.ttl(Duration::from_secs(5)))
+        .acquire()
+        .await;
+
+    assert!(guard.unwrap().member().is_some());
+}

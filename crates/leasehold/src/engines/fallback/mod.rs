@@ -357,6 +357,11 @@ impl Engine for FallbackEngine {
         first.map_or(0, |store| store.shard_of(resource))
     }
 
+    fn max_lease(&self) -> Duration {
+        let first = self.shared.first.get();
+        first.map_or(Duration::MAX, |store| store.max_lease())
+    }
+
     fn wake(&self) -> Option<EngineFuture<()>> {
         self.shared.second.get()?.wake()
     }

@@ -67,7 +67,7 @@ impl LockPool {
         let mut queue = session.default_spec(queue_name(&name, &members)?, PermitRequest::MUTEX);
         queue.pool_role = Some(PoolRole::Queue(name.clone()));
         if !has_costly_requests(session) {
-            queue.policy.ttl = QUEUE_TTL;
+            queue.policy.ttl = QUEUE_TTL.min(session.driver().engine().max_lease());
         }
 
         Ok(LockPool {

@@ -181,6 +181,10 @@ impl Engine for RedlockEngine {
         self.quorum.send(request)
     }
 
+    fn max_lease(&self) -> Duration {
+        self.quorum.max_ttl
+    }
+
     fn replies_to_every_request(&self) -> bool {
         true
     }
