@@ -39,8 +39,8 @@ fn standby_polls_twice_a_second() {
 
     let in_a_minute = requests_after(90) - requests_after(30);
 
-    // Every two seconds, it also sends a heartbeat and the two requests of a sweep.
-    assert!((120..=215).contains(&in_a_minute), "{in_a_minute}");
+    // Every two seconds, it also sends a heartbeat.
+    assert!((120..=185).contains(&in_a_minute), "{in_a_minute}");
 }
 
 #[test]

@@ -346,19 +346,26 @@ impl Shared {
     /// in flight are sent together.
     async fn process_queue(self: Arc<Self>, name: ResourceName) {
         let mut requests = Vec::new();
-        let mut is_store_up = false;
+        let mut may_sweep = false;
         while self.take_requests(&name, &mut requests) {
             let replies = self.execute(&requests).await;
-            is_store_up = replies.iter().any(is_success);
+            may_sweep = replies.iter().any(|reply| self.allows_sweep(reply));
             for (request, reply) in requests.drain(..replies.len()).zip(replies) {
                 self.check_token_and_reply(request, reply);
             }
         }
 
         self.idle.notify_waiters();
-        if is_store_up {
+        if may_sweep {
             self.sweeper.run(&self.locks, &name).await;
         }
+    }
+
+    /// A sweep needs a store that is up. A waiter that polls leaves it to the lock's holder, since a
+    /// standby should cost the store little.
+    fn allows_sweep(&self, reply: &Reply) -> bool {
+        let is_queued = matches!(reply, Reply::Claim(Ok(ClaimReply::Queued(_))));
+        is_success(reply) && (!is_queued || self.locks.store.notifies())
     }
 
     /// Adds the newly submitted requests for `name`. Returns false if there is none to execute.
