@@ -144,6 +144,7 @@ fn seeds_that_found_bugs_pass() {
             93116,
             "a sweep that was cancelled kept an acquire from reading the store's clock",
         ),
+        (5171, "a durable token was above the new primary's counter"),
     ];
 
     for (seed, bug) in seeds {

@@ -35,9 +35,9 @@ impl Locks {
             _ => Err(lost_before_durable()),
         };
 
-        self.confirm(
+        self.call_durably(
             request,
-            vec![renewal],
+            renewal,
             Box::new(move |reply| on_done(reply.and_then(check_held))),
         );
     }
@@ -60,8 +60,8 @@ impl Locks {
 
     /// Runs a script, and passes its reply to `on_done` once what it read or wrote is durable.
     pub(crate) fn call_durably(&self, request: Request, call: Call, on_done: OnConfirmed) {
-        // After a failover, the new primary may have granted the lock to the same waiter, with a
-        // smaller token than the one that the old primary pushed.
+        // After a failover, the new primary may have the same claim, but a counter below the token
+        // that the old primary gave it.
         let seen = self.seen_token(&request.resource);
         let raise = raise_to(&self.keys(&request).counter, seen);
         self.confirm(request, vec![call, raise], on_done);
