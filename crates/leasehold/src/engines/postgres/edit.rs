@@ -1,7 +1,9 @@
 //! Executes an edit of a record with `sql/edit.sql`.
 
+use super::opener::PgOpener;
+use super::session::Session;
+use super::sql;
 use super::statements::{Values, column_error, parse_row};
-use super::{PgOpener, Session, sql};
 use crate::engines::record::store::{Stored, Write};
 use crate::engines::record::support::link::Link;
 use crate::error::Error;

@@ -5,7 +5,9 @@
 //! `Write`, whose variant `Conflict` carries the current record, and so is also the result of a
 //! load. The parameters and columns are described in the files under `sql/`.
 
-use super::{PgOpener, Session, error_codes, errors, sql};
+use super::opener::PgOpener;
+use super::session::Session;
+use super::{error_codes, errors, sql};
 use crate::engines::record::store::{Stored, Write};
 use crate::engines::record::support::batch::{BatchDatabase, BatchError};
 use crate::engines::record::support::batch_statement::{Statement, StatementKind};

@@ -4,11 +4,12 @@ mod replication;
 
 use super::config::Target;
 use super::location::common_schema;
+use super::opener::{PgOpener, closed_error};
 use super::products::{short_version, unsupported_product};
 use super::session::Session;
 use super::sql::Sql;
 use super::statements::column_error;
-use super::{NAME, PgOpener, closed_error, errors, publications, sql};
+use super::{NAME, errors, publications, sql};
 use crate::engine::EventSender;
 use crate::engines::record::claims::Claims;
 use crate::engines::record::support::link::{IoTask, drive};
