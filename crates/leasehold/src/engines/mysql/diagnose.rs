@@ -1,9 +1,10 @@
 //! The checks of `leasehold doctor` for MySQL and MariaDB.
 
 use super::config::Target;
+use super::opener::MysqlOpener;
 use super::products::{self, COUNTER_REMEDY, COUNTER_RISK};
 use super::settings::{AUTOINC_REMEDY, AUTOINC_RISK, ServerSettings};
-use super::{MysqlOpener, NAME, database, errors};
+use super::{NAME, database, errors};
 use crate::engine::EventSender;
 use crate::engines::record::claims::Claims;
 use crate::error::Error;
