@@ -43,7 +43,11 @@ pub(super) fn normalize_login(text: &str) -> String {
     let needs_login_before_host = match url.scheme() {
         _ if url.scheme_name() == "redis+unix" => false,
         Some(Scheme::MySql | Scheme::Etcd | Scheme::ZooKeeper) => true,
-        _ => is_redis,
+        Some(Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster | Scheme::Redlock) => {
+            true
+        }
+        Some(Scheme::Postgres | Scheme::Objects | Scheme::Kubernetes) => false,
+        Some(Scheme::Memory | Scheme::Sqlite) | None => false,
     };
     if !needs_login_before_host {
         return text.to_owned();

@@ -24,6 +24,13 @@ pub(super) fn is_tuning_option(name: &str) -> bool {
 }
 
 /// Returns the options that this store reads, and those that would matter to any store.
+///
+/// An option that is missing here may be dropped with only a warning. So each store has an arm,
+/// and a new store does not compile without one.
+#[deny(
+    clippy::wildcard_enum_match_arm,
+    clippy::match_wildcard_for_single_variants
+)]
 pub(super) fn options_of(scheme: Scheme) -> impl Iterator<Item = &'static str> {
     let own: &[&str] = match scheme {
         Scheme::Postgres => POSTGRES_TUNING,
@@ -31,8 +38,10 @@ pub(super) fn options_of(scheme: Scheme) -> impl Iterator<Item = &'static str> {
         Scheme::Objects => &["account", "credentials", "endpoint", "profile", "region"],
         Scheme::Kubernetes => &["context", "in_cluster", "kubeconfig", "lease_names"],
         Scheme::Sqlite => &["fs"],
-        _ if scheme.is_redis() => REDIS_OPTIONS,
-        _ => &[],
+        Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster | Scheme::Redlock => {
+            REDIS_OPTIONS
+        }
+        Scheme::Memory | Scheme::Etcd | Scheme::ZooKeeper => &[],
     };
     let shared = STORE_OPTIONS
         .iter()

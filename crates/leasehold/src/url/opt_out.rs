@@ -254,13 +254,13 @@ impl<'a> Url<'a> {
             }
             _ if name.ends_with("+tls") || is_redis_with_tls(name) => None,
             Scheme::Redlock => Some("write redlocks://"),
-            _ if scheme.is_redis() => Some("write rediss://"),
+            Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster => Some("write rediss://"),
             _ if self.options().any(enables_tls) => None,
             Scheme::Postgres => Some("write postgres+tls://"),
             Scheme::MySql => Some("write mysql+tls://"),
             Scheme::Etcd => Some("write etcd+tls://"),
             Scheme::ZooKeeper => Some("write zookeeper+tls://"),
-            _ => None,
+            Scheme::Memory | Scheme::Sqlite | Scheme::Objects | Scheme::Kubernetes => None,
         }
     }
 

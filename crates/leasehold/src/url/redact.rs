@@ -45,8 +45,10 @@ impl Url<'_> {
             Some(Scheme::MySql) => "MySQL",
             Some(Scheme::Etcd) => "etcd",
             Some(Scheme::ZooKeeper) => "ZooKeeper",
-            Some(scheme) if scheme.is_redis() => "Redis",
-            _ => "the store",
+            Some(
+                Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster | Scheme::Redlock,
+            ) => "Redis",
+            Some(Scheme::Memory) | None => "the store",
         };
 
         // A PostgreSQL URL may have its host in an option.

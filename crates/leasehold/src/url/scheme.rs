@@ -70,10 +70,11 @@ impl Scheme {
 
     /// Returns true for the stores that take a user and a password.
     pub fn has_password(self) -> bool {
-        !matches!(
-            self,
-            Scheme::Memory | Scheme::Sqlite | Scheme::Objects | Scheme::Kubernetes
-        )
+        match self {
+            Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster | Scheme::Redlock => true,
+            Scheme::Postgres | Scheme::MySql | Scheme::Etcd | Scheme::ZooKeeper => true,
+            Scheme::Memory | Scheme::Sqlite | Scheme::Objects | Scheme::Kubernetes => false,
+        }
     }
 
     /// Returns true for one Redis server, Sentinel, Cluster and Redlock.
