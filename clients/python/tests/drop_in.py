@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import threading
+import warnings
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -18,6 +19,7 @@ from redis.retry import Retry
 
 from conformance.ports import free_port
 from conftest import LIMIT, redis_server
+from leasehold_lock.compat import _operations
 from leasehold_lock.compat.redis import Lock
 from leasehold_lock.compat.redis_asyncio import Lock as AsyncLock
 
@@ -108,3 +110,14 @@ class Application:
             return await result if inspect.isawaitable(result) else result
 
         return asyncio.run_coroutine_threadsafe(call(), self._loop).result(2 * LIMIT)
+
+
+@contextmanager
+def warns_once(reason: str) -> Iterator[None]:
+    _operations._warn_of_native_lock.cache_clear()
+
+    with warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as seen:
+        yield
+
+    assert len(seen) == 1
+    assert reason in str(seen[0].message)

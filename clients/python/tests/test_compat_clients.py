@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import socket
 import subprocess
-import warnings
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 from unittest.mock import MagicMock, patch
@@ -18,8 +16,8 @@ from opentelemetry.instrumentation.redis import RedisInstrumentor
 
 from conformance.ports import free_port
 from conformance.processes import wait_until
-from drop_in import STYLES, Application, Server
-from leasehold_lock.compat import _operations, _waiter
+from drop_in import STYLES, Application, Server, warns_once
+from leasehold_lock.compat import _waiter
 from leasehold_lock.compat.redis import Lock
 
 NAME = "shop:order"
@@ -58,17 +56,6 @@ def server(tmp_path: Path) -> Iterator[Server]:
 def app(request: pytest.FixtureRequest, server: Server) -> Iterator[Application]:
     with Application(request.param, server.port) as app:
         yield app
-
-
-@contextmanager
-def warns_once(reason: str) -> Iterator[None]:
-    _operations._warn_of_native_lock.cache_clear()
-
-    with warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as seen:
-        yield
-
-    assert len(seen) == 1
-    assert reason in str(seen[0].message)
 
 
 def use_lock(app: Application, client: Any) -> int | None:

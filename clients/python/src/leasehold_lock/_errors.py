@@ -8,6 +8,9 @@ from ._claims import ClaimInfo
 class LockError(Exception):
     """The base of all errors of this package."""
 
+    _code: str = ""
+    """The `code` of the agent's response, if it has one."""
+
 
 class Busy(LockError, TimeoutError):
     """The lock was held by others for all of `timeout`."""

@@ -9,6 +9,7 @@ from functools import lru_cache
 from typing import Any
 
 from . import _errors as errors
+from . import _older_agents as older_agents
 from ._os import system
 
 VERSION = 1
@@ -41,21 +42,10 @@ _KINDS: Mapping[str, type[errors.LockError]] = {
     "unsupported": errors.Unsupported,
 }
 
-_TOO_NEW = ("unknown variant", "unknown field", "several locks at once are mutexes")
-"""How an agent rejects a request of a later version. The last is for `names` with `shared`."""
+_TOO_NEW = ("unknown_field", "unknown_op")
+"""The codes with which an agent rejects a request of a later version."""
 
 NO_POOLS = "it is too old for pools"
-
-_REASONS = {
-    "max_hold": "max_hold",
-    "stopped": "stopped",
-    "silent": "silence",
-    "revoked": "revoked",
-    "no longer has": "store",
-    "no renewal": "expired",
-    "ran out": "ended",
-}
-"""Version 1 gives the reason for a loss only as text, with one of these phrases."""
 
 _quote = json.encoder.encode_basestring_ascii
 
@@ -88,12 +78,17 @@ def _name(name: object) -> str:
 
 def error_of(response: Message) -> errors.LockError:
     """Return the error that a response reports."""
+    response = older_agents.with_code(response)
+    code = response.get("code")
     why = str(response.get("message", response["error"]))
-    if response["error"] == "config" and "unknown field `members`" in why:
-        return too_old(NO_POOLS)
-    if response["error"] == "config" and any(phrase in why for phrase in _TOO_NEW):
-        return too_old(why)
-    return _KINDS.get(response["error"], errors.LockError)(why)
+
+    if response["error"] == "config" and code in _TOO_NEW:
+        return too_old(NO_POOLS if response.get("field") == "members" else why)
+
+    error = _KINDS.get(response["error"], errors.LockError)(why)
+    if code:
+        error._code = code
+    return error
 
 
 def too_old(why: str) -> errors.Unsupported:
@@ -115,8 +110,7 @@ def error_of_hello(response: Message) -> errors.LockError | None:
 
 def reason_of(loss: Message) -> str:
     """Return the reason of a `lost` message."""
-    guesses = (reason for phrase, reason in _REASONS.items() if phrase in loss.get("why", ""))
-    return loss.get("reason") or next(guesses, "other")
+    return loss.get("reason") or older_agents.derive_reason(loss.get("why", ""))
 
 
 def log_warnings(response: Message) -> None:

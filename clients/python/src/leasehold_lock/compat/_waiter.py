@@ -131,7 +131,7 @@ class Waiter:
                 if await self._attempt():
                     return True
             except (InvalidRequest, Unsupported) as error:
-                if "key of another kind" not in str(error):
+                if error._code != "wrong_key_type":
                     await self._probe()
                     self._store.bypass(f"the agent cannot connect: {error}", _BYPASS_INTERVAL)
                 # Like redis-py, wait for a key that is no lock to disappear.
@@ -157,12 +157,12 @@ class Waiter:
         """Bypass the agent if it lacks a permission or a way to log in. A wrong password fails."""
         await self._probe()
 
-        if "no permission" in str(error):
+        if error._code == "no_permission":
             self._store.bypass(_ACL_REASON, _BYPASS_INTERVAL)
 
         client = self._transport.client
         has_other_login = options_of(client).get("username") or not has_stock_connections(client)
-        if "the URL has none" in str(error) and has_other_login:
+        if error._code == "password_missing" and has_other_login:
             self._store.bypass("the agent cannot log in as the client does", _BYPASS_INTERVAL)
 
         raise exceptions.AuthenticationError(str(error)) from error
