@@ -9,8 +9,6 @@ import java.util.concurrent.CompletionException;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Function;
-import java.util.regex.Matcher;
-import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -40,15 +38,6 @@ final class Acquisition {
 
   /** How many agents in a row may fail, even if there is time left. */
   private static final int MAX_RESTARTS = 3;
-
-  /** How Redlock names its limit when it rejects a TTL. */
-  private static final String TTL_LIMIT = "is longer than ([0-9.]+)(m?s)\\b.*max_ttl";
-
-  /** How an agent of 0.7.0 or older rejects the request of a fair lock. */
-  private static final String UNKNOWN_LOCAL_QUEUE = "unknown field `local_queue`";
-
-  /** How an agent of 0.10.0 or older rejects the request of a pool. */
-  private static final String UNKNOWN_MEMBERS = "unknown field `members`";
 
   private final Client client;
   private final List<String> names;
@@ -425,11 +414,11 @@ final class Acquisition {
     long timeout = options.timeoutNanos();
     boolean isShort = timeout > 0 && timeout < SHORT_TIMEOUT;
 
-    if (!usesLocalQueue && response.text("message", "").contains(UNKNOWN_LOCAL_QUEUE)) {
+    if (!usesLocalQueue && response.rejectsField("local_queue")) {
       retryWithLocalQueue();
-    } else if (poolSize > 0 && response.text("message", "").contains(UNKNOWN_MEMBERS)) {
+    } else if (poolSize > 0 && response.rejectsField("members")) {
       result.completeExceptionally(poolsUnsupported());
-    } else if (error instanceof InvalidRequestException && shortenTtl(error)) {
+    } else if (error instanceof InvalidRequestException && shortenTtl(response)) {
       attempt();
     } else if (!(error instanceof UnavailableException)) {
       result.completeExceptionally(error);
@@ -467,12 +456,10 @@ final class Acquisition {
    * Shortens the implied TTL after a rejection, since a TTL that the caller did not choose must not
    * fail the call. Returns whether it is now shorter.
    */
-  private boolean shortenTtl(LeaseholdException rejection) {
+  private boolean shortenTtl(Message rejection) {
     long rejected = impliedTtl;
-    Matcher limit = Pattern.compile(TTL_LIMIT).matcher(String.valueOf(rejection.getMessage()));
-    if (limit.find()) {
-      long unit = limit.group(2).equals("s") ? Clock.SECOND : Clock.MILLISECOND;
-      client.maxTtl = (long) (Double.parseDouble(limit.group(1)) * unit);
+    if (rejection.hasCode(Message.TTL_TOO_LONG)) {
+      client.maxTtl = rejection.number("max_ttl_ms") * Clock.MILLISECOND;
       impliedTtl = withinLimit(rejected);
     }
 

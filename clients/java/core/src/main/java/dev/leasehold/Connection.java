@@ -418,7 +418,7 @@ final class Connection {
       Call call = calls.get(id);
       if (call != null) {
         outbox.acknowledge(call);
-        complete(id, call, message);
+        complete(id, call, message.isError() ? OlderAgents.withCode(message) : message);
       }
     } else if (message.has("lost")) {
       AgentHold hold = holds.get(message.number("lost"));

@@ -6,6 +6,12 @@ import org.jspecify.annotations.Nullable;
 
 /** A JSON object from the agent. A field that is {@code null} counts as absent. */
 record Message(Map<String, Object> fields) {
+  /** The code of an error whose {@code max_ttl_ms} is the store's limit on a lease. */
+  static final String TTL_TOO_LONG = "ttl_too_long";
+
+  /** The code of an error whose {@code field} the agent does not know. */
+  static final String UNKNOWN_FIELD = "unknown_field";
+
   /** Returns an error that stands in for a response that will not come. */
   static Message unavailable(String why) {
     return new Message(Map.of("error", "unavailable", "message", why));
@@ -45,6 +51,15 @@ record Message(Map<String, Object> fields) {
 
   boolean isError() {
     return has("error");
+  }
+
+  boolean hasCode(String code) {
+    return code.equals(text("code"));
+  }
+
+  /** Returns whether the agent is too old for this field of the request. */
+  boolean rejectsField(String field) {
+    return hasCode(UNKNOWN_FIELD) && field.equals(text("field"));
   }
 
   LeaseholdException toException() {

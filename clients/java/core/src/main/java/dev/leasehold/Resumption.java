@@ -146,13 +146,12 @@ final class Resumption {
   }
 
   private static RuntimeException failureOf(Message response) {
-    String message = response.text("message", "");
-    if (message.contains("unknown field")) {
+    if (response.hasCode(Message.UNKNOWN_FIELD)) {
       return new UnsupportedRequestException(
           "the options of withResumed need an agent newer than 0.3.0");
     }
     return "lost".equals(response.text("error"))
-        ? new LockLostException(message)
+        ? new LockLostException(response.text("message", ""))
         : response.toException();
   }
 

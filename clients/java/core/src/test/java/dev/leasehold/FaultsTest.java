@@ -30,6 +30,7 @@ import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.MethodSource;
 import org.junit.jupiter.params.provider.ValueSource;
 
 /** Faults of the agent, of threads and of the JVM. */
@@ -81,13 +82,96 @@ class FaultsTest extends Fixture {
     Leasehold locks =
         scriptedClient(
             """
-            sed -u 's/"members"/"strangers"/' | '%s' "$@" | sed -u 's/strangers/members/'
+            sed -u 's/"members"/"strangers"/' | '%s' "$@" | sed -u 's/strangers/members/g'
             """
                 .formatted(PROGRAM));
 
     assertThatThrownBy(locks.getPool(name, 2)::acquire)
         .isInstanceOf(UnsupportedRequestException.class)
         .hasMessageContaining("too old for pools");
+  }
+
+  /** Returns a client whose agent rejects each request that matches a pattern of the shell. */
+  private Leasehold rejectingClient(String pattern, String fields) throws Exception {
+    return scriptedClient(
+        """
+        while IFS=, read -r id request; do
+          case $request in
+            *'"hello"'*) echo "$id"',"version":2,"detach":true}' ;;
+            %s) echo "$id"',"error":"config",%s}' ;;
+            *acquire*) echo "$request" > "$0.granted"; echo "$id"',"token":"1","for_ms":600000}' ;;
+            *) echo "$id}" ;;
+          esac
+        done
+        """
+            .formatted(pattern, fields));
+  }
+
+  private String grantedRequest() throws IOException {
+    return Files.readString(directory.resolve("agent.granted"));
+  }
+
+  /** An agent names an unknown field as a value, or only in its text if it is older. */
+  static Stream<String> unknownField() {
+    return Stream.of(
+        "\"message\":\"reworded\",\"code\":\"unknown_field\",\"field\":\"NAME\"",
+        "\"message\":\"unknown field `NAME`, expected `name`\"");
+  }
+
+  @ParameterizedTest
+  @MethodSource("unknownField")
+  void aFairLockLeavesOutAnUnknownField(String fields) throws Exception {
+    Leasehold locks = rejectingClient("*local_queue*", fields.replace("NAME", "local_queue"));
+
+    locks.getFairLock(name).lock();
+
+    assertThat(grantedRequest()).contains(name).doesNotContain("local_queue");
+  }
+
+  @ParameterizedTest
+  @MethodSource("unknownField")
+  void aPoolIsUnsupportedIfMembersAreUnknown(String fields) throws Exception {
+    Leasehold locks = rejectingClient("*members*", fields.replace("NAME", "members"));
+
+    assertThatThrownBy(locks.getPool(name, 2)::acquire)
+        .isInstanceOf(UnsupportedRequestException.class)
+        .hasMessageContaining("too old for pools");
+  }
+
+  @ParameterizedTest
+  @MethodSource("unknownField")
+  void aResumeIsUnsupportedIfAnOptionIsUnknown(String fields) throws Exception {
+    Leasehold locks = rejectingClient("*resume*", fields.replace("NAME", "keep_on_failure"));
+    ResumeOptions options = ResumeOptions.defaults().keepOnFailure();
+
+    assertThatThrownBy(() -> locks.withResumed("ticket", options, Hold::name))
+        .isInstanceOf(UnsupportedRequestException.class)
+        .hasMessageContaining("newer than 0.3.0");
+  }
+
+  @ParameterizedTest
+  @ValueSource(
+      strings = {
+        "\"message\":\"reworded\",\"code\":\"ttl_too_long\",\"max_ttl_ms\":90500",
+        "\"message\":\"a lease of 300s is longer than 90.5s, the quarantine: set ?max_ttl=\"",
+        "\"message\":\"a lease of 300s is longer than 90500ms, the quarantine: set ?max_ttl=\""
+      })
+  void anImpliedTtlShrinksToTheLimitOfTheStore(String fields) throws Exception {
+    Leasehold locks = rejectingClient("*'\"ttl_ms\":300000'*", fields);
+
+    locks.acquire(name, DEFAULTS.lease(Duration.ofHours(1)));
+
+    assertThat(grantedRequest()).contains("\"ttl_ms\":90500");
+  }
+
+  @Test
+  void anUnknownCodeKeepsTheKindOfTheError() throws Exception {
+    String fields = "\"message\":\"unknown field `members`\",\"code\":\"of_a_later_agent\"";
+    Leasehold locks = rejectingClient("*members*", fields);
+
+    assertThatThrownBy(locks.getPool(name, 2)::acquire)
+        .isInstanceOf(InvalidRequestException.class)
+        .hasMessage("unknown field `members`");
   }
 
   @Test
