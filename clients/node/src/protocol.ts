@@ -5,9 +5,10 @@
 
 import type { WireLock } from "./claims.js";
 import * as errors from "./errors.js";
+import { deriveCause, type ErrorCause } from "./older-agents.js";
 
 /** A response or a notification. */
-export interface Message {
+export interface Message extends ErrorCause {
   id?: number;
   /** Besides the agent's own errors, `exited` and `frozen` stand for a response that never came. */
   error?: string;
@@ -229,11 +230,12 @@ const ERRORS: Partial<Record<string, typeof errors.LockError>> = {
   frozen: errors.NoAgentError,
 };
 
-export function errorOf({ error = "", message = error }: Message): errors.LockError {
-  if (error === "config" && message.includes("unknown field `members`")) return noPools();
-  if (error === "config" && /unknown (field|variant)|at once are mutexes/.test(message)) {
-    return tooOld(message);
-  }
+export function errorOf(response: Message): errors.LockError {
+  const { error = "", message = error } = response;
+  const { code, field } = response.code ? response : deriveCause(message);
+
+  const isTooNew = code === "unknown_field" || code === "unknown_op";
+  if (error === "config" && isTooNew) return field === "members" ? noPools() : tooOld(message);
   return new (ERRORS[error] ?? errors.LockError)(message);
 }
 
