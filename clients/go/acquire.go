@@ -13,7 +13,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"strings"
 	"time"
 )
 
@@ -186,7 +185,7 @@ func (a *acquisition) prepareRetry(ctx context.Context, conn *connection, sent t
 		}
 	}
 
-	if reply.Error == "config" && strings.Contains(reply.Message, "unknown field `members`") {
+	if reply.Error == "config" && reply.Code == codeUnknownField && reply.Field == "members" {
 		return errNoPools
 	}
 

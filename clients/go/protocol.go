@@ -197,6 +197,8 @@ type response struct {
 	Reason       Reason     `json:"reason"`
 	Error        string     `json:"error"`
 	Message      string     `json:"message"`
+	Code         string     `json:"code"`
+	Field        string     `json:"field"`
 	Version      int32      `json:"version"`
 	DefaultStore bool       `json:"default_store"`
 	Lock         wireLock   `json:"lock"`
@@ -224,6 +226,9 @@ type response struct {
 	isUnsent bool
 }
 
+// codeUnknownField is the Code of an agent that does not know the Field of a request.
+const codeUnknownField = "unknown_field"
+
 var errorKinds = map[string]error{
 	"config":      ErrInvalid,
 	"lost":        ErrLost,
@@ -239,6 +244,9 @@ func decode(line []byte) (*response, error) {
 	}
 	if reply.Error != "" {
 		reply.err = errorf(errorKinds[reply.Error], "%s", reply.Message)
+		if reply.Code == "" {
+			reply.deriveCode()
+		}
 	}
 	return reply, nil
 }

@@ -3,7 +3,6 @@ package leasehold
 import (
 	"context"
 	"errors"
-	"strings"
 	"time"
 )
 
@@ -104,7 +103,7 @@ func resumeError(conn *connection, reply *response) error {
 		return &LostError{"", ReasonStore, reply.Message}
 	case reply.Error != "" && hello.Version > 0 && !hello.CanDetach:
 		return errCannotDetach
-	case strings.Contains(reply.Message, "unknown field"):
+	case reply.Code == codeUnknownField:
 		return errorf(errors.ErrUnsupported, "DoResumed takes only WithTimeout and WithKeepOnFailure, which need an agent newer than 0.3.0")
 	}
 	return reply.err
