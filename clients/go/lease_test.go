@@ -1,91 +1,248 @@
 package leasehold
 
+// This file plays the cases of suites/conformance/leases.txt, which all clients share.
+
 import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"maps"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
 	"testing"
 	"time"
 )
 
-// heldLease was granted at time zero. Its check is due at 10 s, and its deadline is at 30 s.
-func heldLease() *lease {
-	l := new(lease)
-	l.start(30*time.Second, never, 0)
-	return l
+type leaseCase struct {
+	name  string
+	steps []leaseStep
 }
 
-func wantTick(t *testing.T, l *lease, at time.Duration, want action, wantNext time.Duration) {
-	t.Helper()
-	if got, next := l.tick(at); got != want || next != wantNext {
-		t.Fatalf("tick(%v) = %v, %v; want %v, %v", at, got, next, want, wantNext)
+type leaseStep struct {
+	line            int
+	at, name        string
+	arguments, want map[string]string
+}
+
+func TestLeaseFollowsTheSharedTable(t *testing.T) {
+	if _, err := os.Stat("dev"); errors.Is(err, fs.ErrNotExist) {
+		t.Skip("the published module has neither dev nor the repository's table")
+	}
+
+	for _, c := range readLeaseCases(t) {
+		t.Run(c.name, func(t *testing.T) {
+			if !slices.ContainsFunc(c.steps, func(step leaseStep) bool { return len(step.want) > 0 }) {
+				t.Fatal("the case expects nothing")
+			}
+
+			player := leasePlayer{t: t, origin: now() + time.Hour}
+			for _, step := range c.steps {
+				got := player.play(step)
+
+				for key, want := range step.want {
+					if got[key] != want {
+						t.Errorf("line %d: %s = %q, want %q", step.line, key, got[key], want)
+					}
+				}
+			}
+		})
 	}
 }
 
-func TestLeaseRejectsAStaleGrant(t *testing.T) {
-	if new(lease).start(time.Second, never, time.Second) {
-		t.Error("a grant without time left was accepted")
+func readLeaseCases(t *testing.T) []leaseCase {
+	table, err := os.ReadFile("../../suites/conformance/leases.txt")
+	if err != nil {
+		t.Fatal(err)
 	}
-}
 
-func TestLeaseThatIsOverStaysOver(t *testing.T) {
-	l := heldLease()
+	var cases []leaseCase
+	for index, text := range strings.Split(string(table), "\n") {
+		line := index + 1
+		action, expectations, _ := strings.Cut(text, "->")
+		words := strings.Fields(action)
 
-	l.end()
+		switch {
+		case strings.TrimSpace(text) == "" || strings.HasPrefix(text, "#"):
 
-	if l.start(time.Hour, never, 0) || l.left(0) != 0 {
-		t.Errorf("the lease is held again: %+v", l)
-	}
-}
+		case len(words) > 1 && words[0] == "case":
+			cases = append(cases, leaseCase{name: strings.Join(words[1:], " ")})
 
-func TestLeaseChecksOnceAndExpiresWithoutAResponse(t *testing.T) {
-	l := heldLease()
+		case len(words) == 2 && words[0] == "except":
+			steps := cases[len(cases)-1].steps
+			for client := range strings.SplitSeq(words[1], ",") {
+				if client == "go" {
+					maps.Copy(steps[len(steps)-1].want, parsePairs(t, line, strings.Fields(expectations)))
+				} else if !slices.Contains([]string{"python", "java", "node"}, client) {
+					t.Fatalf("line %d: unknown client %q", line, client)
+				}
+			}
 
-	wantTick(t, l, 9*time.Second, actionWait, 10*time.Second)
-	wantTick(t, l, 10*time.Second, actionCheck, 30*time.Second)
-	wantTick(t, l, 29*time.Second, actionWait, 30*time.Second)
-	wantTick(t, l, 30*time.Second, actionExpire, never)
-}
+		case len(words) > 1:
+			last := &cases[len(cases)-1]
+			arguments := parsePairs(t, line, words[2:])
+			want := parsePairs(t, line, strings.Fields(expectations))
+			last.steps = append(last.steps, leaseStep{line, words[0], words[1], arguments, want})
 
-func TestLeaseGetsOneGracePeriodAfterAPause(t *testing.T) {
-	l := heldLease()
-	graceEnd := time.Minute + graceTimeout
-
-	wantTick(t, l, time.Minute, actionCheck, graceEnd)
-	if left := l.left(time.Minute); left != 0 {
-		t.Errorf("%v are left in the grace period", left)
-	}
-	wantTick(t, l, graceEnd-1, actionWait, graceEnd)
-	wantTick(t, l, graceEnd, actionExpire, never)
-}
-
-func TestLeaseAppliesTheResponseToACheck(t *testing.T) {
-	const s = time.Second
-	const expired = 0
-
-	for name, c := range map[string]struct{ sent, validFor, received, wantLeft time.Duration }{
-		"counts from the request": {10 * s, 30 * s, 15 * s, 25 * s},
-		"never shortens":          {10 * s, 1 * s, 15 * s, 15 * s},
-		"no longer held":          {10 * s, 0, 15 * s, expired},
-		"at the deadline":         {10 * s, 30 * s, 30 * s, expired},
-		"in the grace period":     {60 * s, 30 * s, 60 * s, 30 * s},
-		"after the grace period":  {60 * s, 30 * s, 61 * s, expired},
-	} {
-		l := heldLease()
-		l.tick(c.sent)
-
-		if !l.confirm(c.sent, c.validFor, c.received) {
-			l.end()
+		default:
+			t.Fatalf("line %d is invalid", line)
 		}
+	}
 
-		if l.left(c.received) != c.wantLeft || l.isInGrace() {
-			t.Errorf("%s: got %+v, want %v left", name, l, c.wantLeft)
+	if len(cases) == 0 {
+		t.Fatal("the table has no cases")
+	}
+	return cases
+}
+
+func parsePairs(t *testing.T, line int, words []string) map[string]string {
+	pairs := map[string]string{}
+	for _, word := range words {
+		key, value, _ := strings.Cut(word, "=")
+		if value == "" {
+			t.Fatalf("line %d: %q has no value", line, word)
 		}
+		pairs[key] = value
+	}
+	return pairs
+}
+
+// A leasePlayer calls a lease as a Hold does, and keeps the reason of a loss as that does.
+type leasePlayer struct {
+	t *testing.T
+	// origin is the table's instant 0. It lies in the future, so that the real clock, which
+	// earliestMaxHoldAt reads to allow for a wait of over 2 s, has no effect.
+	origin    time.Duration
+	lease     lease
+	maxHoldAt time.Duration
+	next      time.Duration
+	// reason is that of the first loss. After a release, it counts only once isLost is true.
+	reason Reason
+	isLost bool
+}
+
+// play performs a step, and returns the observations after it.
+func (p *leasePlayer) play(step leaseStep) map[string]string {
+	take := func(key string) string {
+		value, ok := step.arguments[key]
+		if !ok {
+			p.t.Fatalf("line %d: no argument %s", step.line, key)
+		}
+		delete(step.arguments, key)
+		return value
+	}
+
+	at := p.origin + p.duration(step.at)
+	check := "no"
+	switch step.name {
+	case "grant":
+		var a acquisition
+		if step.arguments["max_hold"] != "" {
+			maxHold := p.duration(take("max_hold")).Milliseconds()
+			a.request.MaxHold = &maxHold
+		}
+		sent := p.origin + p.duration(take("sent"))
+		p.maxHoldAt = a.earliestMaxHoldAt(sent)
+		p.start(sent+p.duration(take("for")), at)
+	case "tick":
+		if p.tick(at) == actionCheck {
+			check = "yes"
+		}
+	case "look", "ask", "fail": // the lease learns only of its own checks, and one that fails stays pending
+	case "confirm":
+		p.confirm(p.origin+p.duration(take("sent")), p.duration(take("for")), at)
+	case "notify":
+		p.isLost = p.isLost || p.lease.state != over
+		p.reason = cmp.Or(p.reason, Reason(take("reason")))
+		p.lease.end()
+	case "release":
+		p.lease.end()
+	case "settle":
+		if p.duration(take("for")) == 0 {
+			p.expire(at)
+		}
+	default:
+		p.t.Fatalf("line %d: unknown step %q", step.line, step.name)
+	}
+	if len(step.arguments) > 0 {
+		p.t.Fatalf("line %d: unknown arguments %v", step.line, step.arguments)
+	}
+
+	next := "never"
+	if p.lease.state == held {
+		next = formatMillis(p.next - p.origin)
+	}
+	return map[string]string{
+		"state":    p.state(),
+		"deadline": formatMillis(p.lease.deadline - p.origin),
+		"left":     formatMillis(p.lease.left(at)),
+		"check":    check,
+		"next":     next,
+		"reason":   cmp.Or(string(p.reason), "none"),
 	}
 }
 
-func TestLeaseTellsMaxHoldFromOtherExpiries(t *testing.T) {
-	limited := new(lease)
-	limited.start(time.Second, time.Second, 0)
-
-	if !limited.hasReachedMaxHold(time.Second) || heldLease().hasReachedMaxHold(time.Hour) {
-		t.Error("only the lease with a limit should have reached it")
+func (p *leasePlayer) start(deadline, at time.Duration) {
+	if p.lease.start(deadline, p.maxHoldAt, at) {
+		p.next = p.lease.nextTick()
 	}
+}
+
+func (p *leasePlayer) tick(at time.Duration) action {
+	if p.lease.state != held {
+		return actionWait
+	}
+
+	due, next := p.lease.tick(at)
+	p.next = next
+	if due == actionExpire {
+		p.expire(at)
+	}
+	return due
+}
+
+func (p *leasePlayer) confirm(sent, validFor, at time.Duration) {
+	switch {
+	case p.lease.state != held: // the check of a stale grant, or one that must not revive the lease
+		p.start(sent+validFor, at)
+	case p.lease.confirm(sent, validFor, at):
+		p.next = p.lease.nextTick()
+	default:
+		p.expire(at)
+	}
+}
+
+func (p *leasePlayer) expire(at time.Duration) {
+	reason := ReasonExpired
+	if p.lease.hasReachedMaxHold(at) {
+		reason = ReasonMaxHold
+	}
+	p.reason = cmp.Or(p.reason, reason)
+	p.isLost = true
+	p.lease.end()
+}
+
+func (p *leasePlayer) state() string {
+	switch {
+	case p.lease.state == waiting:
+		return "waiting"
+	case p.lease.state == held:
+		return "held"
+	case p.isLost:
+		return "lost"
+	}
+	return "released"
+}
+
+func (p *leasePlayer) duration(millis string) time.Duration {
+	number, err := strconv.ParseInt(millis, 10, 64)
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	return fromMillis(number)
+}
+
+func formatMillis(span time.Duration) string {
+	return strconv.FormatInt(span.Round(time.Millisecond).Milliseconds(), 10)
 }

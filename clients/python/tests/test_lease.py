@@ -1,4 +1,4 @@
-"""The state machine of a hold, in virtual time."""
+"""Properties of the state machine of a hold. `test_lease_cases.py` has the single cases."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from leasehold_lock._lease import CHECK_TIMEOUT, HELD, LOST, RELEASED, Lease
+from leasehold_lock._lease import HELD, LOST, RELEASED, Lease
 
 
 def watched(duration: float) -> Lease:
@@ -56,26 +56,3 @@ def test_a_hold_lasts_while_the_agent_answers_whatever_its_first_deadline(first:
         lease.confirm(now, 30.0, now + 0.05)
 
     assert lease.left(now) > 0
-
-
-def test_an_unanswered_check_loses_the_hold_at_the_deadline() -> None:
-    lease = watched(6.0)
-    assert lease.tick(2.0)
-
-    assert lease.next_tick() == 6.0
-    lease.tick(6.0)
-
-    assert (lease.state, lease.reason) == (LOST, "expired")
-
-
-@pytest.mark.parametrize("is_answered", [True, False])
-def test_after_a_pause_the_agent_is_asked_once(is_answered: bool) -> None:
-    lease = watched(6.0)
-
-    assert lease.tick(60.0)
-    assert lease.left(60.0) == 0
-    if is_answered:
-        lease.confirm(60.0, 30.0, 60.1)
-
-    assert not lease.tick(60.0 + CHECK_TIMEOUT)
-    assert lease.state is (HELD if is_answered else LOST)
