@@ -332,7 +332,7 @@ final class AgentHold implements Hold {
     }
 
     if (response.isError()) {
-      lease.retryCheckLater(Clock.now());
+      lease.retryCheckLater(Clock.now(), Watchdog.isTimeout(response));
     } else if (response.validity() > 0) {
       lease.confirm(sent, response.validity(), Clock.now());
       if (lease.deadline() > Clock.now()) {

@@ -52,6 +52,9 @@ final class Lease {
   private long nextCheck;
   private int checksInFlight;
 
+  /** Whether the last check has timed out, and its retry is too late for the deadline. */
+  private boolean isUnansweredAtDeadline;
+
   /**
    * Counts the changes of the maximum hold, so that the response to an earlier check can be
    * ignored.
@@ -100,6 +103,7 @@ final class Lease {
     // A request that was delayed promises less than an earlier one, which still holds.
     deadline = Math.max(deadline, sent + validity);
     nextCheck = now + Math.max((deadline - now) / 3, MIN_CHECK_INTERVAL);
+    isUnansweredAtDeadline = false;
   }
 
   /**
@@ -169,8 +173,10 @@ final class Lease {
     return state == State.HELD && checkGeneration == generation;
   }
 
-  void retryCheckLater(long now) {
+  /** Applies the failure of a check: a timeout, or an error that the agent has sent. */
+  void retryCheckLater(long now, boolean hasTimedOut) {
     nextCheck = now + CHECK_RETRY_DELAY;
+    isUnansweredAtDeadline = hasTimedOut && nextCheck >= deadline;
   }
 
   /** Returns whether a hold past its deadline may still be confirmed in a grace period. */
@@ -180,7 +186,8 @@ final class Lease {
     }
 
     // If no check was sent in time, this process was paused, and the agent has probably renewed.
-    return isInGrace() ? now < graceEnd : checksInFlight == 0;
+    // A silent agent renews nothing, so its loss must be signalled at once (rule 4).
+    return isInGrace() ? now < graceEnd : checksInFlight == 0 && !isUnansweredAtDeadline;
   }
 
   /** Returns whether an expiry is due to the maximum hold, and not to a missing renewal. */

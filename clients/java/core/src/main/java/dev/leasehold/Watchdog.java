@@ -63,6 +63,11 @@ final class Watchdog {
     }
   }
 
+  /** Returns whether a request has failed because the agent is silent. */
+  static boolean isTimeout(Message response) {
+    return SILENT.equals(response);
+  }
+
   void onMessage() {
     if (!hasReceivedMessage) {
       hasReceivedMessage = true;

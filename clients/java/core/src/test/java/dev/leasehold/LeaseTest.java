@@ -1,12 +1,12 @@
 package dev.leasehold;
 
-import static dev.leasehold.Clock.MILLISECOND;
 import static dev.leasehold.Clock.NEVER;
 import static dev.leasehold.Clock.SECOND;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import org.junit.jupiter.api.Test;
 
+/** What only this client has. {@link LeaseCasesTest} plays the cases that all clients share. */
 class LeaseTest {
   private static final long TTL = 30 * SECOND;
 
@@ -42,31 +42,21 @@ class LeaseTest {
   }
 
   @Test
-  void oneCheckIsDueAfterAboutAThirdOfTheTimeLeft() {
-    assertThat(lease.nextSweep()).isEqualTo(10 * SECOND);
-    assertThat(lease.isCheckDue(7 * SECOND)).isFalse();
-    assertThat(lease.isCheckDue(8 * SECOND)).isTrue();
-
-    lease.startCheck();
-
-    assertThat(lease.isCheckDue(20 * SECOND)).isFalse();
-    assertThat(lease.nextSweep()).isEqualTo(TTL);
-  }
-
-  @Test
-  void aFailedCheckIsRetriedAfterASecond() {
+  void aRejectedRequestJustBeforeTheDeadlineKeepsTheGracePeriod() {
     lease.finishCheck(lease.startCheck());
-    lease.retryCheckLater(12 * SECOND);
+    lease.retryCheckLater(TTL - SECOND / 2, /* hasTimedOut= */ false);
 
-    assertThat(lease.nextSweep()).isEqualTo(13 * SECOND);
+    assertThat(lease.mayRecover(TTL)).isTrue();
   }
 
   @Test
-  void aResponseOnlyMovesTheDeadlineForward() {
-    lease.confirm(10 * SECOND, TTL, 11 * SECOND);
-    lease.confirm(12 * SECOND, SECOND, 13 * SECOND);
+  void aConfirmationAfterATimeoutRestoresTheGracePeriod() {
+    lease.finishCheck(lease.startCheck());
+    lease.retryCheckLater(TTL - SECOND / 2, /* hasTimedOut= */ true);
 
-    assertThat(lease.deadline()).isEqualTo(40 * SECOND);
+    lease.confirm(TTL - SECOND / 4, TTL, TTL - SECOND / 4);
+
+    assertThat(lease.mayRecover(3 * TTL)).isTrue();
   }
 
   @Test
@@ -78,26 +68,6 @@ class LeaseTest {
     assertThat(lease.deadline()).isEqualTo(2 * SECOND);
     assertThat(lease.finishCheck(earlier)).isFalse();
     assertThat(lease.finishCheck(lease.startCheck())).isTrue();
-  }
-
-  @Test
-  void aPausePastTheDeadlineGetsOneGracePeriod() {
-    long now = 2 * TTL;
-    assertThat(lease.mayRecover(now)).isTrue();
-
-    lease.startCheck();
-    lease.startGrace(now);
-
-    assertThat(lease.mayRecover(now + 199 * MILLISECOND)).isTrue();
-    assertThat(lease.mayRecover(now + 200 * MILLISECOND)).isFalse();
-  }
-
-  @Test
-  void aCheckInFlightAtTheDeadlineGetsNoGracePeriod() {
-    lease.startCheck();
-
-    assertThat(lease.mayRecover(TTL)).isFalse();
-    assertThat(lease.hasReachedMaxHold(TTL)).isFalse();
   }
 
   @Test
