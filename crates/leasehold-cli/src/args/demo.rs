@@ -7,7 +7,7 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, Args)]
 #[command(after_help = DEMO_HELP)]
 pub struct Demo {
-    /// Afterwards, keep selling and serve the dashboard until Ctrl-C
+    /// Afterwards, keep selling slowly and serve the dashboard until Ctrl-C
     #[arg(long)]
     pub dashboard: bool,
     /// Where the dashboard listens
@@ -18,7 +18,8 @@ pub struct Demo {
         requires = "dashboard"
     )]
     pub listen: String,
-    /// Lock in this store; LEASEHOLD_URL is ignored [default: a temporary file]
+    /// Lock in this store, where the deliberate losses trigger any alerts on lost locks; LEASEHOLD_URL
+    /// is ignored [default: a temporary file]
     #[arg(long, value_name = "URL", conflicts_with = "url_file")]
     pub url: Option<String>,
     /// Read the store's URL from a file, so that its password stays off the command line

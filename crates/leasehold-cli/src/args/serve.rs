@@ -33,6 +33,9 @@ pub struct Serve {
     /// Another host name for the dashboard, such as locks.example.com; may be repeated
     #[arg(long, value_name = "HOST")]
     pub page_host: Vec<String>,
+    /// For `demo`: the fragment of the dashboard's printed address, which selects a view
+    #[arg(long, hide = true, value_name = "FRAGMENT")]
+    pub link_view: Option<String>,
 }
 
 const SERVE_HELP: &str = "\

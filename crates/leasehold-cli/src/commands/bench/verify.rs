@@ -7,7 +7,7 @@ use crate::args::options::Protocol;
 use crate::output::fault::Fault;
 use crate::output::view::millis;
 use crate::store::Store;
-use crate::stress::sale::{SaleMode, SalePlan, SaleReport, run_sale};
+use crate::stress::sale::{DEFAULT_THINK_DELAY, SaleMode, SalePlan, SaleReport, run_sale};
 use leasehold::url::Scheme;
 
 /// Runs the sale. With Leasehold, runs it once more without the token check.
@@ -68,7 +68,9 @@ async fn sell(context: BenchContext<'_>, token_check: bool) -> Result<SaleReport
         store: context.store,
         name: &unique_name(""),
         label: "leasehold bench",
+        has_named_buyers: false,
         ttl: context.ttl,
+        think_delay: DEFAULT_THINK_DELAY,
         stock: args.stock,
         processes: args.processes,
         buyers: args.buyers,

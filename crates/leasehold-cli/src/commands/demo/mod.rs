@@ -12,7 +12,9 @@ use crate::output::stdout::print;
 use crate::store::Store;
 use crate::store::client::{block_on, disconnect};
 use crate::stress::random_hex;
-use crate::stress::sale::{DEFAULT_TTL, SaleMode, SalePlan, SaleReport, run_sale};
+use crate::stress::sale::{
+    DEFAULT_THINK_DELAY, DEFAULT_TTL, SaleMode, SalePlan, SaleReport, run_sale,
+};
 use leasehold::url::Scheme;
 use tempfile::TempDir;
 
@@ -62,7 +64,9 @@ pub fn demo(args: Demo) -> Result<Code, Fault> {
             store: &store,
             name: &format!("leasehold-demo:{:.8}", random_hex()),
             label: "leasehold demo",
+            has_named_buyers: false,
             ttl: DEFAULT_TTL,
+            think_delay: DEFAULT_THINK_DELAY,
             stock: args.stock,
             processes: args.processes,
             buyers: args.buyers,

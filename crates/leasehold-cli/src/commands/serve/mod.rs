@@ -77,8 +77,14 @@ async fn run(args: Serve, access: AuthPolicy, store: Store) -> Result<Code, Faul
     let monitor = StoreMonitor::start(store.clone()).await?;
     let (watcher, file) = Watcher::new(monitor, args.pattern, args.history.as_deref())?;
     if !args.store.quiet {
+        let fragment = args
+            .link_view
+            .map(|view| format!("#{view}"))
+            .unwrap_or_default();
         print_message(format_args!("serving http://{address}/metrics"));
-        print_message(format_args!("the dashboard is at http://{address}/"));
+        print_message(format_args!(
+            "the dashboard is at http://{address}/{fragment}"
+        ));
     }
 
     let server = ServerState {

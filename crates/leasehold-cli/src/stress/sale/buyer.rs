@@ -27,8 +27,6 @@ use tokio::time::sleep;
 /// The hidden subcommand that starts a buyer process: `leasehold __buyers FD`.
 pub const SUBCOMMAND: &str = "__buyers";
 
-const THINK_DELAY: Duration = Duration::from_millis(2);
-
 /// Runs a buyer process until the parent closes the socket or dies.
 pub fn main(args: &[OsString]) -> ExitCode {
     match parent_socket(args) {
@@ -91,6 +89,7 @@ async fn run_buyers(
             inboxes.push(inbox);
             let shop = ShopConnection {
                 buyer,
+                think_delay: Duration::from_millis(setup.think_delay_ms),
                 to_parent: to_parent.clone(),
                 replies,
             };
@@ -140,6 +139,7 @@ async fn run_buyer(lock: SaleLock, mut shop: ShopConnection) -> Result<(), Fault
 
 struct ShopConnection {
     buyer: u32,
+    think_delay: Duration,
     to_parent: UnboundedSender<BuyerMessage>,
     replies: UnboundedReceiver<ShopReply>,
 }
@@ -162,7 +162,7 @@ impl ShopConnection {
             return false;
         }
 
-        sleep(THINK_DELAY).await;
+        sleep(self.think_delay).await;
         if !hold.is_held() {
             return true;
         }

@@ -55,6 +55,11 @@ impl FaultPlan {
         }
     }
 
+    /// Returns the first pending fault, whether or not it is due.
+    pub fn upcoming(&self) -> Option<InjectedFault> {
+        self.pending.front().map(|(_, fault)| *fault)
+    }
+
     /// Returns the fault, if one is due, for the buyer that is about to make the next sale.
     pub fn next_fault(&mut self, sold: u64) -> Option<InjectedFault> {
         let (due_after, fault) = *self.pending.front()?;

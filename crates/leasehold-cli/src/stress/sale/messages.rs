@@ -18,6 +18,8 @@ pub struct BuyerSetup {
     pub label: String,
     /// The lock's TTL.
     pub ttl_ms: u64,
+    /// How long a buyer waits between reading the stock and selling.
+    pub think_delay_ms: u64,
     /// The number of buyers.
     pub buyers: u32,
 }

@@ -8,6 +8,7 @@ mod faults;
 mod messages;
 mod protocols;
 mod report;
+mod roles;
 mod shop;
 mod supervisor;
 
@@ -31,6 +32,9 @@ use tokio::time::{sleep, timeout};
 /// Short, because buyers wait this long for the lock of a killed holder.
 pub const DEFAULT_TTL: Duration = Duration::from_secs(1);
 
+/// Long enough for buyers without a lock to overlap.
+pub const DEFAULT_THINK_DELAY: Duration = Duration::from_millis(2);
+
 /// The lock, the stock, the buyers and the faults of a sale.
 #[derive(Clone, Copy, Debug)]
 pub struct SalePlan<'a> {
@@ -39,7 +43,11 @@ pub struct SalePlan<'a> {
     pub name: &'a str,
     /// The label of the buyers' clients.
     pub label: &'a str,
+    /// True if each process has a label of its own instead, which says whether a fault will hit it.
+    pub has_named_buyers: bool,
     pub ttl: Duration,
+    /// How long a buyer waits between reading the stock and selling.
+    pub think_delay: Duration,
     pub stock: u64,
     pub processes: u32,
     /// How many buyers each process has.
@@ -67,6 +75,7 @@ pub async fn run_sale(plan: &SalePlan<'_>, mode: SaleMode) -> Result<SaleReport,
         name: plan.name.into(),
         label: plan.label.into(),
         ttl_ms: millis(plan.ttl),
+        think_delay_ms: millis(plan.think_delay),
         buyers: plan.buyers,
     };
     // Detect an unreachable store before any process is started.
@@ -98,8 +107,13 @@ async fn drive_sale(
     setup: &BuyerSetup,
 ) -> (Result<SaleReport, Fault>, Option<Instant>) {
     let mut children = ChildProcesses::new(buyer::SUBCOMMAND);
-    for _ in 0..plan.processes {
-        if let Err(error) = children.start(setup) {
+    for process in 0..plan.processes as usize {
+        let mut setup = setup.clone();
+        if plan.has_named_buyers {
+            setup.label = roles::label_of(process);
+        }
+
+        if let Err(error) = children.start(&setup) {
             return (Err(os_fault(error)), None);
         }
     }

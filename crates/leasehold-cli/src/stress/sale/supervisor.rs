@@ -4,6 +4,7 @@ use super::SalePlan;
 use super::faults::{FaultPlan, InjectedFault, PausedProcess};
 use super::messages::{BuyerHold, BuyerMessage, ShopMessage, ShopReply};
 use super::report::{SaleMode, SaleReport};
+use super::roles;
 use super::shop::{Buyer, Shop};
 use crate::args::options::Protocol;
 use crate::os;
@@ -32,6 +33,7 @@ pub struct Sale {
     stock: u64,
     ttl: Duration,
     ends_when_oversold: bool,
+    has_named_buyers: bool,
     connected: usize,
     processes: usize,
     holders: HashMap<Buyer, BuyerHold>,
@@ -72,6 +74,7 @@ impl Sale {
             stock: plan.stock,
             ttl: plan.ttl,
             ends_when_oversold: plan.ends_when_oversold,
+            has_named_buyers: plan.has_named_buyers,
             connected: 0,
             processes: plan.processes as usize,
             holders: HashMap::new(),
@@ -156,6 +159,12 @@ impl Sale {
 
     /// Injects any fault that is due, between the buyer's last check of the lock and its sale.
     fn on_ready(&mut self, buyer: Buyer) {
+        // A fault waits for the buyer whose name announces it.
+        if self.has_named_buyers && roles::fault_of(buyer.0) != self.faults.upcoming() {
+            self.reply(buyer, ShopReply::Go);
+            return;
+        }
+
         match self.faults.next_fault(self.shop.sold) {
             Some(InjectedFault::Kill) => self.kill(buyer.0),
             Some(InjectedFault::Pause) => {
