@@ -15,8 +15,11 @@ def heartbeat(ttl: float) -> float:
 
 
 def survivable(ttl: float) -> float:
-    """Return the longest outage that a holder survives (concepts/choosing-a-ttl.md)."""
-    return 0.65 * ttl - 1
+    """Return the longest outage that a holder survives (concepts/choosing-a-ttl.md).
+
+    The manual also allows for an attempt to connect that times out. This test demands more.
+    """
+    return 0.65 * ttl - RECONNECT
 
 
 @dataclass(frozen=True)

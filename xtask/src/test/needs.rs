@@ -121,6 +121,7 @@ pub fn of_python_file(name: &str, long: bool) -> Needs {
         "queues" => &[Redis, Postgres, Node],
         "sale" => &[Redis, Postgres, Mariadb, Maven, Node, Go],
         "schedulers" if long => &[Redis, Node, Go],
+        "ttl_table" => &[Redis, Postgres],
         _ => &[Redis],
     };
     let for_some_tests: &[Tool] = match name {

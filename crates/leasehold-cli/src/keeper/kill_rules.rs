@@ -574,39 +574,35 @@ mod tests {
     fn manual_has_the_outage_that_a_command_survives() {
         let ttl = leasehold::HoldPolicy::default().ttl;
         let grace = KillTimes::DEFAULT_KILL_DELAY;
-        let (percent, retry) = library_formula();
+        let (percent, reconnect) = library_formula();
 
         let library = library_outage(ttl).as_secs();
         let run = run_outage(ttl, grace);
-        let run_percent = (run + grace + retry).as_millis() * 100 / ttl.as_millis();
-        let retry = retry.as_secs();
+        let run_percent = (run + grace + reconnect).as_millis() * 100 / ttl.as_millis();
+        let reconnect = reconnect.as_secs();
 
         for text in [
-            format!("× TTL − {retry} s | {library} s |"),
+            format!("× TTL − {reconnect} s | {library} s |"),
             format!(
-                "| 0.{run_percent} × TTL − grace − {retry} s | {} s |",
+                "| 0.{run_percent} × TTL − grace − {reconnect} s | {} s |",
                 run.as_secs()
             ),
-            format!("(outage + {retry} s) / 0.{percent},"),
-            format!("(outage + grace + {retry} s) / 0.{run_percent}."),
+            format!("(outage + {reconnect} s) / 0.{percent},"),
+            format!("(outage + grace + {reconnect} s) / 0.{run_percent}."),
         ] {
             assert!(TTL_PAGE.contains(&text), "the page lacks {text}");
         }
     }
 
     #[test]
-    fn redis_page_has_the_ttl_for_a_planned_failover() {
-        let page = include_str!("../../../../docs/stores/redis.md");
-        let line = page
-            .lines()
-            .find(|line| line.contains("outage of 1 to 2 s"));
+    fn planned_failover_fits_the_first_row() {
+        let timing = include_str!("../../../../docs/reference/timing.md");
+        let (_, table) = TTL_PAGE.split_once("|--:|--:|--:|--:|\n").unwrap();
+        let outage = table.split(' ').nth(1).unwrap();
 
-        let ttl = shortest_ttl(2, |ttl| run_outage(ttl, KillTimes::DEFAULT_KILL_DELAY));
+        let failover = format!("name the new primary, usually 1 to {outage} s.");
 
-        assert!(
-            line.unwrap().ends_with(&format!("at least {ttl} s.")),
-            "{ttl}"
-        );
+        assert!(timing.contains(&failover), "the page lacks {failover}");
     }
 
     /// Returns the shortest TTL that covers the outage. Both are in seconds.
@@ -624,19 +620,19 @@ mod tests {
     }
 
     fn library_outage(ttl: Duration) -> Duration {
-        let (percent, retry) = library_formula();
-        (ttl * percent / 100).saturating_sub(retry)
+        let (percent, reconnect) = library_formula();
+        (ttl * percent / 100).saturating_sub(reconnect)
     }
 
-    /// Reads the share of the TTL and the retry delay from the page. The CLI cannot use the holder's
-    /// rules, so `ttl_advice` in `leasehold-core` checks these two numbers.
+    /// Reads the share of the TTL and the time to reconnect from the page. The CLI cannot use the
+    /// holder's rules, so `ttl_advice` in `leasehold-core` checks these two numbers.
     fn library_formula() -> (u32, Duration) {
         let (_, formula) = TTL_PAGE.split_once("| Library | 0.").unwrap();
         let (percent, rest) = formula.split_once(" × TTL − ").unwrap();
-        let (retry, _) = rest.split_once(" s").unwrap();
+        let (reconnect, _) = rest.split_once(" s").unwrap();
         (
             percent.parse().unwrap(),
-            Duration::from_secs(retry.parse().unwrap()),
+            Duration::from_secs(reconnect.parse().unwrap()),
         )
     }
 }

@@ -15,9 +15,17 @@ fn manual_has_the_outage_that_a_holder_survives() {
     let percent = ttls.map(percent_left).into_iter().min().unwrap();
     let retry_delay = ttls.map(longest_retry_delay).into_iter().max().unwrap();
 
-    let retry_seconds = retry_delay.as_millis().div_ceil(1000);
-    let row = format!("| Library | 0.{percent} × TTL − {retry_seconds} s |");
+    let reconnect_seconds = (connect_timeout() + retry_delay).as_millis().div_ceil(1000);
+    let row = format!("| Library | 0.{percent} × TTL − {reconnect_seconds} s |");
     assert!(PAGE.contains(&row), "the page lacks {row}");
+}
+
+/// Reads the time of the slowest attempt to connect from the page. The engines define it, so the
+/// Python client's `test_ttl_table.py` checks it on real stores.
+fn connect_timeout() -> Duration {
+    let (_, rest) = PAGE.split_once("fails only after [up to ").unwrap();
+    let (seconds, _) = rest.split_once(" s").unwrap();
+    Duration::from_secs(seconds.parse().unwrap())
 }
 
 /// Returns the least time that is left of a lease when its renewal is sent, despite the jitter.
