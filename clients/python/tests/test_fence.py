@@ -4,13 +4,22 @@ from __future__ import annotations
 
 import re
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 import redis
 
 from conftest import KINDS
-from leasehold_lock import Fence, InvalidRequest, Locks, _fence
+from leasehold_lock import (
+    MYSQL_FENCE_TABLE,
+    POSTGRES_FENCE_TABLE,
+    Fence,
+    InvalidRequest,
+    Locks,
+    _fence,
+)
+from manual import run_block
 
 ROOT = Path(__file__).parents[3]
 RUST = ROOT / "crates/leasehold/src/fence"
@@ -43,6 +52,26 @@ def test_a_table_refuses_a_late_holder(fences: tuple[Fence, Fence]) -> None:
     with pytest.raises(sqlite3.IntegrityError, match="a_newer_holder_has_written"):
         write(late)
     database.close()
+
+
+def test_the_table_can_be_created_before_any_lock(locks: Locks, name: str) -> None:
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.execute(POSTGRES_FENCE_TABLE)
+
+        with locks.lock(name) as held, database:
+            held.fence(database)
+
+        assert database.execute("SELECT token FROM leasehold_fence").fetchall() == [(held.token,)]
+
+
+def test_the_guide_reads_a_missing_key_as_zero(locks: Locks, url: str, name: str) -> None:
+    examples = re.findall(r"```python\n(.*?)```", (ROOT / GUIDE).read_text(), re.DOTALL)
+    (example,) = [each for each in examples if "redis_read" in each]
+
+    with redis.Redis.from_url(url) as client:
+        run_block(example.replace("balance:7", name), {"locks": locks, "client": client})
+
+        assert client.get(name) == b"-10"
 
 
 def test_a_value_in_redis_refuses_a_late_holder(
@@ -124,9 +153,9 @@ def test_drivers_get_the_parameters_in_their_style() -> None:
 @pytest.mark.parametrize(
     ("file", "text"),
     [
-        ("table.sql", _fence.TABLE),
+        ("table.sql", POSTGRES_FENCE_TABLE),
         ("write.sql", _fence.WRITE),
-        ("mysql_table.sql", _fence.MYSQL_TABLE),
+        ("mysql_table.sql", MYSQL_FENCE_TABLE),
         ("mysql_write.sql", Fence(7, "").mysql("a", "qmark").sql),
         ("mysql_guarded_write.sql", re.sub(r"\$\d", "?", _fence.MYSQL_GUARDED_WRITE)),
         ("write.lua", _fence.REDIS_WRITE),
@@ -157,7 +186,7 @@ def read_all(*patterns: str) -> str:
 )
 def test_the_other_languages_use_the_same_statements(sources: str) -> None:
     code = read_all(sources)
-    statements = [_fence.TABLE, _fence.WRITE, _fence.MYSQL_TABLE, _fence.MYSQL_GUARDED_WRITE]
+    statements = [POSTGRES_FENCE_TABLE, _fence.WRITE, MYSQL_FENCE_TABLE, _fence.MYSQL_GUARDED_WRITE]
 
     # The scripts share all but their last line.
     for script in (_fence.REDIS_READ, _fence.REDIS_WRITE):
@@ -167,7 +196,7 @@ def test_the_other_languages_use_the_same_statements(sources: str) -> None:
 
 
 def test_the_guide_has_the_same_statements() -> None:
-    for statement in (_fence.TABLE, _fence.WRITE, _fence.MYSQL_TABLE):
+    for statement in (POSTGRES_FENCE_TABLE, _fence.WRITE, MYSQL_FENCE_TABLE):
         assert squeeze(statement) in read_all(GUIDE)
 
 

@@ -10,6 +10,7 @@
 //!
 //! // Waits for up to 5 s, runs the work, and releases. A busy or lost lock is an error.
 //! lock.using(Duration::from_secs(5), async |guard| {
+//!     guard.check(Duration::ZERO)?; // fails if the lock is lost
 //!     println!("paid, with token {}", guard.token()); // protect writes with guard.fence_with
 //!     Ok(())
 //! })

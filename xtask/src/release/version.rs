@@ -5,7 +5,7 @@ use crate::tree::TextFile;
 use std::io;
 
 /// The end of a path, and a text in such files in which `{}` stands for the version.
-const PLACES: [(&str, &str); 15] = [
+const PLACES: [(&str, &str); 16] = [
     ("Cargo.toml", "[workspace.package]\nversion = \"{}\""),
     ("Cargo.toml", "/leasehold\", version = \"{}\""),
     ("Cargo.toml", "/leasehold-core\", version = \"{}\""),
@@ -24,6 +24,7 @@ const PLACES: [(&str, &str); 15] = [
     ("node/src/session.ts", "leasehold-lock@{}"),
     ("python/pyproject.toml", "\nversion = \"{}\""),
     (".md", "</artifactId>\n  <version>{}<"),
+    (".md", "\"dev.leasehold:leasehold:{}\""),
     ("protocol.md", "\"agent\":\"{}\""),
 ];
 

@@ -4,10 +4,10 @@
 
     locks = leasehold_lock.connect("redis://localhost")
     with locks.lock("order:123:pay", ttl=30, timeout=5) as held:
-        pay(token=held.token)  # protect writes with held.fence(transaction)
         held.check()           # raises Lost if another process may have the lock
+        pay(token=held.token)  # protect writes with held.fence(transaction)
 
-`async with` is the same, and cancels the task if the lock is lost.
+A loss does not stop a `with` block, so check before each step. `async with` cancels its task.
 """
 
 from ._claims import ClaimInfo, LockInfo
@@ -24,7 +24,7 @@ from ._errors import (
     Unavailable,
     Unsupported,
 )
-from ._fence import Fence, SqlFence
+from ._fence import MYSQL_FENCE_TABLE, POSTGRES_FENCE_TABLE, Fence, SqlFence
 from ._held import AsyncHeld, Held
 from ._listeners import Attempt, LockListener, add_listener, remove_listener
 from ._lock import DetachedLock, Lock, TryLock
@@ -32,6 +32,8 @@ from ._locks import Locks, connect
 from ._options import Duration, OnLost, Terms
 
 __all__ = [
+    "MYSQL_FENCE_TABLE",
+    "POSTGRES_FENCE_TABLE",
     "AsyncHeld",
     "Attempt",
     "Busy",

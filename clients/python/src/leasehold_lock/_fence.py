@@ -14,12 +14,13 @@ from typing import Any
 
 from ._errors import InvalidRequest
 
-TABLE = """CREATE TABLE IF NOT EXISTS leasehold_fence (
+POSTGRES_FENCE_TABLE = """CREATE TABLE IF NOT EXISTS leasehold_fence (
   resource text PRIMARY KEY,
   token bigint NOT NULL,
   claim text NOT NULL,
   CONSTRAINT a_newer_holder_has_written CHECK (token > 0)
 )"""
+"""Creates the table `leasehold_fence` on PostgreSQL or SQLite, unless it exists."""
 
 # A holder may write if its token is larger than the stored one, or if the row has its own token and
 # claim. For any other holder, `ELSE 0` stores a token that violates the CHECK constraint, so the
@@ -30,12 +31,13 @@ ON CONFLICT (resource) DO UPDATE SET claim = excluded.claim, token = CASE
 OR (newest.token = excluded.token AND newest.claim = excluded.claim) THEN excluded.token
   ELSE 0 END"""
 
-MYSQL_TABLE = """CREATE TABLE IF NOT EXISTS leasehold_fence (
+MYSQL_FENCE_TABLE = """CREATE TABLE IF NOT EXISTS leasehold_fence (
   resource varbinary(512) PRIMARY KEY,
   token bigint NOT NULL,
   claim char(32) NOT NULL,
   CONSTRAINT a_newer_holder_has_written CHECK (token > 0)
 ) ENGINE=InnoDB"""
+"""Creates the table `leasehold_fence` on MySQL or MariaDB, unless it exists."""
 
 # The same rule. MySQL assigns from left to right, so `claim` comes last: the condition must see the
 # stored one.
@@ -108,7 +110,9 @@ class Fence:
         transaction that writes: it fails if a newer holder has written. `paramstyle` is that of the
         driver, as in `sqlite3.paramstyle`; for asyncpg, `numeric_dollar`.
         """
-        return self._statement(resource, TABLE, _with_placeholders(WRITE, paramstyle))
+        return self._statement(
+            resource, POSTGRES_FENCE_TABLE, _with_placeholders(WRITE, paramstyle)
+        )
 
     def mysql(self, resource: str, paramstyle: str = "format") -> SqlFence:
         """Return the statement for MySQL 8.0.16 or newer, and MariaDB.
@@ -116,7 +120,9 @@ class Fence:
         It relies on the table's `CHECK` constraint, which a database may ignore.
         `held.fence(connection)` rejects a stale holder there too.
         """
-        return self._statement(resource, MYSQL_TABLE, _with_placeholders(MYSQL_WRITE, paramstyle))
+        return self._statement(
+            resource, MYSQL_FENCE_TABLE, _with_placeholders(MYSQL_WRITE, paramstyle)
+        )
 
     def _statement(self, resource: str, table: str, write: str) -> SqlFence:
         return SqlFence(table, write, (resource, self.token, self.claim))
@@ -132,7 +138,8 @@ class Fence:
     def redis_read(self, key: str) -> tuple[Any, ...]:
         """Return the arguments of `eval` of redis-py that get a value, and shut out older holders.
 
-        After a plain `GET`, an older holder could still set the value. It fails as `redis` does.
+        After a plain `GET`, an older holder could still set the value. It fails as `redis` does,
+        and returns `None` for a missing key.
         """
         return REDIS_READ, 2, key, f"{key}:fence", str(self.token), self.claim
 

@@ -169,7 +169,8 @@ impl Lock {
         self.modify(|spec| spec.policy.renew = renew)
     }
 
-    /// Stops renewing this long after the grant, so that the lease expires. Default: no limit.
+    /// Stops renewing this long after the grant, so that the lease expires even if the work
+    /// continues. Default: no limit.
     pub fn max_hold(self, max_hold: Duration) -> Lock {
         self.modify(|spec| spec.policy.max_hold = Some(max_hold))
     }

@@ -104,8 +104,8 @@ public final class LockOptions {
   }
 
   /**
-   * Limits the whole hold: it expires this long after the grant, whatever the renewals. Default: it
-   * is renewed until its release.
+   * Limits the whole hold: it expires this long after the grant, even if the work continues.
+   * Default: it is renewed until its release.
    */
   public LockOptions lease(Duration lease) {
     return with(copy -> copy.maxHold = positive("lease", lease));
