@@ -67,7 +67,7 @@ def lost_phases(store: str, name: str, outage: float, ttl: float) -> list[float]
                 with locks.lock(f"{name}:{phase}", ttl=ttl, timeout=LIMIT):
                     proxy.outage_start = time.monotonic() + phase * ttl / 3
                     proxy.outage_end = proxy.outage_start + outage
-                    time.sleep(ttl + 1)
+                    time.sleep(phase * ttl / 3 + ttl)  # outlasts every lease from before it
             except leasehold_lock.Lost:
                 return True
         return False
