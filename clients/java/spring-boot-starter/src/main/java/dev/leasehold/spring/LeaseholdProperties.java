@@ -10,6 +10,9 @@ import org.springframework.boot.convert.DurationUnit;
 /**
  * The {@code leasehold.*} properties. A duration without a unit is in seconds.
  *
+ * <p>{@code leasehold.replicas}, which makes locks wait for Redis replicas, is not a component: the
+ * starter adds it to the store's URL.
+ *
  * @param url the store; by default that of {@code agent}, or of {@code spring.data.redis.*}
  * @param fallback a database that serves while Redis is down
  * @param agent the Unix socket of a running agent
