@@ -52,7 +52,7 @@ final class Lease {
   private long nextCheck;
   private int checksInFlight;
 
-  /** Whether the last check has timed out, and its retry is too late for the deadline. */
+  /** Whether the last check has timed out shortly before the deadline. */
   private boolean isUnansweredAtDeadline;
 
   /**
@@ -177,6 +177,11 @@ final class Lease {
   void retryCheckLater(long now, boolean hasTimedOut) {
     nextCheck = now + CHECK_RETRY_DELAY;
     isUnansweredAtDeadline = hasTimedOut && nextCheck >= deadline;
+
+    // No grace period will follow, so an agent that wakes just in time needs a check to answer.
+    if (isUnansweredAtDeadline) {
+      nextCheck = now + Math.max((deadline - now) / 2, MIN_CHECK_INTERVAL);
+    }
   }
 
   /** Returns whether a hold past its deadline may still be confirmed in a grace period. */
