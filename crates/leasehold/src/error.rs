@@ -4,7 +4,9 @@ use crate::runtime::lookup::slow_lookup_of_driver;
 use leasehold_core::{NameError, PolicyError, RequestError, ResourceName};
 use std::error::Error as StdError;
 use std::fmt;
+use std::iter::successors;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// An error, with the resource and the engine that it concerns.
 ///
@@ -18,6 +20,8 @@ pub struct Error {
 struct Inner {
     kind: ErrorKind,
     message: String,
+    /// What the message reports. One that quotes several servers can have several causes.
+    causes: Vec<ErrorCause>,
     engine: Option<&'static str>,
     resource: Option<ResourceName>,
     outcome_unknown: bool,
@@ -44,7 +48,52 @@ pub enum ErrorKind {
     Busy,
 }
 
-/// Compares everything except the sources.
+/// What has happened, where code must know more than the kind. No code reads a message for this.
+///
+/// It is not part of the public API, so the errors of an engine in another crate have none.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ErrorCause {
+    /// A request has reached its deadline, and nothing more is known.
+    Unanswered,
+    /// A particular server did not respond in time.
+    ServerTimeout,
+    /// A DNS lookup has not finished.
+    SlowLookup,
+    /// A connection could not be opened, or has ended.
+    Disconnected,
+    /// The server accepts no more connections. The SQL stores report other shortages in the same way.
+    ConnectionLimit,
+    /// The server asks for a pause.
+    Throttled,
+    /// An acquire ended before the client could send it.
+    Overloaded,
+    /// The TLS handshake fails until a certificate or a setting changes.
+    TlsSettings,
+    /// The client could not obtain or renew its credentials.
+    Credentials,
+    /// The server requires a login, and the URL has none.
+    PasswordMissing,
+    /// The server's access rules deny a command, a key or a channel to this user.
+    NoPermission,
+    /// Redis has no password, and therefore accepts only local clients.
+    ProtectedMode,
+    /// The Redis server is a replica.
+    Replica,
+    /// Too few replicas have confirmed the lock.
+    TooFewReplicas,
+    /// A key of the lock holds a value of another type.
+    WrongKeyType,
+    /// An engine has discarded a grant, and raised the store's counter. A new claim can succeed.
+    LowToken,
+    /// The TTL and the lock delay together exceed the store's limit.
+    TtlTooLong {
+        /// The longest lease that the store allows.
+        max_ttl: Duration,
+    },
+}
+
+/// Compares everything except the causes and the sources.
 impl PartialEq for Error {
     fn eq(&self, other: &Error) -> bool {
         let comparison_key = |error: &Error| {
@@ -64,6 +113,10 @@ impl PartialEq for Error {
 }
 
 impl Error {
+    /// What stands between a message and the statements that fix the error.
+    #[doc(hidden)]
+    pub const FIX_SQL_SEPARATOR: &str = "; an administrator of the database runs:\n";
+
     /// Creates an error. `message` must be lower case, without a full stop, a secret or the text of
     /// its source.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Error {
@@ -71,6 +124,7 @@ impl Error {
             inner: Arc::new(Inner {
                 kind,
                 message: message.into(),
+                causes: Vec::new(),
                 engine: None,
                 resource: None,
                 outcome_unknown: false,
@@ -109,6 +163,7 @@ impl Error {
     /// A timeout whose cause is the pending lookup that `lookup` describes.
     pub(crate) fn slow_lookup(lookup: &str) -> Error {
         Error::unavailable(format!("no response in time, and {lookup}"))
+            .with_cause(ErrorCause::SlowLookup)
     }
 
     /// Makes an unexpected reply retryable. The store has already served this client, so the likely
@@ -120,13 +175,11 @@ impl Error {
         self
     }
 
-    /// An engine has discarded a grant, and raised the store's counter. A new claim can succeed.
     pub(crate) fn low_token() -> Error {
-        Error::unavailable(LOW_TOKEN)
-    }
-
-    pub(crate) fn is_low_token(&self) -> bool {
-        self.inner.message == LOW_TOKEN
+        Error::unavailable(
+            "the grant had a lower token than earlier ones, as after a restore: retry",
+        )
+        .with_cause(ErrorCause::LowToken)
     }
 
     /// Shorthand for [`ErrorKind::Lost`].
@@ -137,7 +190,41 @@ impl Error {
     /// True if an acquire ended before the client could send it. For the agent.
     #[doc(hidden)]
     pub fn is_overloaded(&self) -> bool {
-        self.inner.message == OVERLOADED
+        self.has_cause(ErrorCause::Overloaded)
+    }
+
+    /// Adds a cause that the message reports.
+    #[doc(hidden)]
+    pub fn with_cause(mut self, cause: ErrorCause) -> Error {
+        if !self.has_cause(cause) {
+            Arc::make_mut(&mut self.inner).causes.push(cause);
+        }
+        self
+    }
+
+    /// Adds the causes of the errors whose text the message quotes.
+    #[doc(hidden)]
+    pub fn with_causes_of<'a>(mut self, quoted: impl IntoIterator<Item = &'a Error>) -> Error {
+        for error in quoted {
+            for cause in &error.inner.causes {
+                self = self.with_cause(*cause);
+            }
+        }
+        self
+    }
+
+    /// True if the error itself has this cause. Its sources do not count.
+    #[doc(hidden)]
+    pub fn has_cause(&self, cause: ErrorCause) -> bool {
+        self.inner.causes.contains(&cause)
+    }
+
+    /// Returns the causes of the error and of its sources: all that its `Debug` format reports.
+    #[doc(hidden)]
+    pub fn all_causes(&self) -> impl Iterator<Item = ErrorCause> {
+        successors(Some(self as &dyn StdError), |&error| error.source())
+            .filter_map(|error| error.downcast_ref::<Error>())
+            .flat_map(|error| error.inner.causes.iter().copied())
     }
 
     /// Adds the engine's name.
@@ -173,7 +260,7 @@ impl Error {
         self
     }
 
-    /// Adds the cause. Its text must not contain a secret.
+    /// Adds the source. Its text must not contain a secret.
     pub fn caused_by(mut self, source: impl StdError + Send + Sync + 'static) -> Error {
         Arc::make_mut(&mut self.inner).source = Some(Arc::new(source));
         self
@@ -230,7 +317,7 @@ impl Error {
 
 fn write_sql(fix_sql: Option<&str>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     match fix_sql {
-        Some(fix_sql) => write!(f, "; an administrator of the database runs:\n{fix_sql}"),
+        Some(fix_sql) => write!(f, "{}{fix_sql}", Error::FIX_SQL_SEPARATOR),
         None => Ok(()),
     }
 }
@@ -283,20 +370,18 @@ impl RequestError for Error {
     fn unanswered() -> Error {
         let error = match slow_lookup_of_driver() {
             Some(lookup) => Error::slow_lookup(&lookup),
-            None => Error::unavailable("the store did not answer in time"),
+            None => Error::unavailable("the store did not answer in time")
+                .with_cause(ErrorCause::Unanswered),
         };
         error.with_unknown_outcome()
     }
 
     fn overloaded() -> Error {
-        Error::unavailable(OVERLOADED)
+        let message = "the client is overloaded: this acquire was not sent, because the store \
+            has not answered the earlier ones yet";
+        Error::unavailable(message).with_cause(ErrorCause::Overloaded)
     }
 }
-
-const LOW_TOKEN: &str = "the grant had a lower token than earlier ones, as after a restore: retry";
-
-const OVERLOADED: &str = "the client is overloaded: this acquire was not sent, because the store \
-    has not answered the earlier ones yet";
 
 impl From<NameError> for Error {
     fn from(error: NameError) -> Error {
@@ -339,6 +424,33 @@ mod tests {
             format!("{error:?}"),
             "sqlite: locks.db cannot be used: the disk is on fire"
         );
+    }
+
+    #[test]
+    fn timeouts_and_overload_have_their_causes() {
+        assert!(Error::unanswered().has_cause(ErrorCause::Unanswered));
+        assert!(Error::slow_lookup("a lookup").has_cause(ErrorCause::SlowLookup));
+        assert!(Error::overloaded().is_overloaded());
+    }
+
+    #[test]
+    fn causes_survive_rewording_quoting_and_wrapping() {
+        let denied = Error::permission("the server denies it").with_cause(ErrorCause::NoPermission);
+        let reworded = denied
+            .with_server("h:1")
+            .with_hint("ask")
+            .with_engine("redis");
+        let merged =
+            Error::unavailable("no majority").with_causes_of([&reworded, &Error::low_token()]);
+        let outer = Error::unavailable("no store serves").caused_by(merged.clone());
+
+        assert!(merged.has_cause(ErrorCause::NoPermission));
+        assert!(!outer.has_cause(ErrorCause::NoPermission));
+        assert_eq!(
+            Vec::from_iter(outer.all_causes()),
+            [ErrorCause::NoPermission, ErrorCause::LowToken]
+        );
+        assert_eq!(merged, Error::unavailable("no majority"));
     }
 
     #[test]

@@ -120,6 +120,8 @@ pub use engine::{ClaimInfo, ClaimState, ClientInfo, Inspection};
 #[doc(hidden)]
 pub use engine::{ClientUsage, LockUsage, Usage};
 pub use engines::fallback::Fallback;
+#[doc(hidden)]
+pub use error::ErrorCause;
 pub use error::{Error, ErrorKind};
 pub use leasehold_core::{
     ClaimId, Durability, HoldPolicy, Instant, NameError, PermitRequest, PolicyError, Renewal,

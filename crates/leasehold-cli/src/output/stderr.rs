@@ -14,8 +14,9 @@ pub fn print_message(text: impl std::fmt::Display) {
 /// Joins the lines of a message, but not the statements that an error of the library ends with.
 fn join_lines(text: &str) -> String {
     let flatten = |text: &str| text.replace('\n', " ");
-    match text.rsplit_once(" runs:\n") {
-        Some((message, sql)) => format!("{} runs:\n{}", flatten(message), flatten(sql)),
+    let separator = leasehold::Error::FIX_SQL_SEPARATOR;
+    match text.rsplit_once(separator) {
+        Some((message, sql)) => format!("{}{separator}{}", flatten(message), flatten(sql)),
         None => flatten(text),
     }
 }
@@ -46,8 +47,8 @@ mod tests {
     fn message_and_statements_get_one_line_each() {
         assert_eq!(join_lines("a\nb: ERROR\nHINT"), "a b: ERROR HINT");
         assert_eq!(
-            join_lines("a\nb; an admin runs:\nGRANT x;"),
-            "a b; an admin runs:\nGRANT x;"
+            join_lines("a\nb; an administrator of the database runs:\nGRANT x;"),
+            "a b; an administrator of the database runs:\nGRANT x;"
         );
     }
 

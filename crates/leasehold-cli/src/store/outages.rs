@@ -2,7 +2,7 @@
 
 use crate::output::stderr::print_message;
 use crate::store::Store;
-use leasehold::Error;
+use leasehold::{Error, ErrorCause};
 use std::error::Error as _;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -53,15 +53,13 @@ impl Store {
 }
 
 fn outage_message(store: &str, error: &Error) -> String {
-    // The kind of an error does not tell these cases apart, so they are recognized by their text.
-    let text = error.to_string();
-    if text.contains("the DNS lookup of") {
+    if error.has_cause(ErrorCause::SlowLookup) {
         return format!("{store} cannot be reached, still trying: {error}");
     }
-    if text.contains("did not answer") {
+    if error.has_cause(ErrorCause::Unanswered) || error.has_cause(ErrorCause::ServerTimeout) {
         return format!("{store} does not answer, still trying");
     }
-    if text.contains("the lock must be on") || text.contains("had the lock in time") {
+    if error.has_cause(ErrorCause::TooFewReplicas) {
         return format!("{store} cannot replicate the lock, still trying: {error:?}");
     }
 
@@ -72,16 +70,8 @@ fn outage_message(store: &str, error: &Error) -> String {
     // An error that a server sent has the kind `Other`.
     let network_cause = cause.filter(|cause| cause.kind() != io::ErrorKind::Other);
 
-    let is_disconnected = [
-        "no connection",
-        "was lost",
-        "connection ended",
-        "was closed",
-    ]
-    .iter()
-    .any(|phrase| text.contains(phrase));
-
-    let is_about_credentials = text.contains("credentials") || text.contains("the token in");
+    let is_disconnected = error.has_cause(ErrorCause::Disconnected);
+    let is_about_credentials = error.has_cause(ErrorCause::Credentials);
     match (is_about_credentials, network_cause) {
         (false, Some(cause)) => format!("{store} does not answer, still trying: {cause}"),
         (false, None) if is_disconnected => {
@@ -97,10 +87,12 @@ mod tests {
 
     #[test]
     fn outage_message_has_address_and_root_cause() {
-        let timed_out =
-            Error::unavailable("the store did not answer in time").with_unknown_outcome();
+        let timed_out = Error::unavailable("the store did not answer in time")
+            .with_cause(ErrorCause::Unanswered)
+            .with_unknown_outcome();
         let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
         let refused = Error::unavailable("no connection to h:1")
+            .with_cause(ErrorCause::Disconnected)
             .with_engine("redis")
             .caused_by(refused);
         let loading = Error::unavailable("the server is loading its data").with_engine("redis");
@@ -124,7 +116,34 @@ mod tests {
             messages[3],
             format!("{unavailable}: mysql: its read_only is on: Column 'a' cannot be null")
         );
-        let sts = Error::unavailable("no credentials from sts: no connection to sts");
+        let sts = Error::unavailable("no credentials from sts: no connection to sts")
+            .with_cause(ErrorCause::Credentials)
+            .with_cause(ErrorCause::Disconnected);
         assert!(outage_message("the bucket b", &sts).contains("is unavailable, still trying"));
+    }
+
+    #[test]
+    fn outage_message_depends_on_cause_and_not_on_text() {
+        for (cause, expected) in [
+            (
+                ErrorCause::SlowLookup,
+                "S cannot be reached, still trying: x",
+            ),
+            (ErrorCause::ServerTimeout, "S does not answer, still trying"),
+            (
+                ErrorCause::TooFewReplicas,
+                "S cannot replicate the lock, still trying: x",
+            ),
+            (
+                ErrorCause::Disconnected,
+                "S does not answer, still trying: x",
+            ),
+        ] {
+            let error = Error::unavailable("x").with_cause(cause);
+            assert_eq!(outage_message("S", &error), expected);
+        }
+
+        let without_cause = Error::unavailable("it did not answer");
+        assert!(outage_message("S", &without_cause).starts_with("S is unavailable"));
     }
 }

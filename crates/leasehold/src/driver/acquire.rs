@@ -7,12 +7,10 @@
 use super::hold::{ActiveHold, HoldState, to_release_result};
 use super::queue::{AcquireResult, LockQueue, QueueMode};
 use super::{Driver, ResumedHold, shutdown_error};
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 use crate::outcome::Released;
 use crate::runtime::Unpoisoned;
-use leasehold_core::{
-    Failed, HoldPolicy, Instant, PermitRequest, RequestError, ResourceName, Ticket,
-};
+use leasehold_core::{Failed, HoldPolicy, Instant, PermitRequest, ResourceName, Ticket};
 use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
@@ -161,7 +159,7 @@ impl Driver {
 
         // A waiter starts a new claim by itself after a low token.
         let mut result = join().wait().await;
-        if matches!(&result, Err(Failed::Error(error)) if error.is_low_token()) {
+        if matches!(&result, Err(Failed::Error(error)) if error.has_cause(ErrorCause::LowToken)) {
             result = join().wait().await;
         }
 
@@ -178,7 +176,9 @@ impl Driver {
 
     /// Names the lock, and replaces a mere timeout with its cause if the engine knows it.
     fn explain_failure(&self, error: Error, resource: &ResourceName) -> Error {
-        if error == Error::unanswered()
+        let has_context = error.engine().is_some() || error.resource().is_some();
+        if error.has_cause(ErrorCause::Unanswered)
+            && !has_context
             && let Some(cause) = self.engine.stall_reason(resource)
         {
             return cause.with_resource(resource);

@@ -13,7 +13,7 @@ use crate::engines::record::store::{
 use crate::engines::record::support::batch::{BatchDatabase, BatchError, Batcher};
 use crate::engines::record::support::batch_statement::{self as batch, StatementKind};
 use crate::engines::record::support::link::{IoTask, Link, Opener};
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 use crate::runtime::hooks::{NetworkResponse, SimulatedPool};
 use async_trait::async_trait;
 use leasehold_core::hand_off::HandOff;
@@ -250,8 +250,11 @@ impl SimulatedOpener {
         let rows = response
             .ok()
             .and_then(|response| serde_json::from_slice(&response.body).ok());
-        let rows: Vec<Row> = rows
-            .ok_or_else(|| Error::unavailable("the connection was lost").with_unknown_outcome())?;
+        let rows: Vec<Row> = rows.ok_or_else(|| {
+            Error::unavailable("the connection was lost")
+                .with_cause(ErrorCause::Disconnected)
+                .with_unknown_outcome()
+        })?;
 
         if rows.iter().any(|row| row.outcome == RowOutcome::TimedOut) {
             return Err(Error::unavailable(

@@ -19,6 +19,15 @@ pub enum Severity {
     Danger,
 }
 
+/// Part of the title of a finding about a permission that a Redis user lacks.
+///
+/// All fields of [`Finding`] are public, so it cannot have a private cause. The two findings whose
+/// id and severity do not tell whether a test lock is harmless are recognized by these constants.
+pub(crate) const DENIAL_PHRASE: &str = "has no permission";
+
+/// The title of the finding about an SQLite database that may be another application's.
+pub(crate) const NO_TABLES_TITLE: &str = "the database has no tables";
+
 /// The result of one check. Serialized, it is the stable format of `leasehold doctor --json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {

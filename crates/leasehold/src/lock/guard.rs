@@ -515,11 +515,14 @@ impl Guard {
             .await
             .map_err(|reason| {
                 let resource = hold.active.resource();
-                let message = match hold.driver().engine().stall_reason(resource) {
-                    Some(cause) => format!("the lease was lost: {reason}; {cause}"),
+                let stall = hold.driver().engine().stall_reason(resource);
+                let message = match &stall {
+                    Some(stall) => format!("the lease was lost: {reason}; {stall}"),
                     None => format!("the lease was lost: {reason}"),
                 };
-                Error::lost(message).with_resource(resource)
+                Error::lost(message)
+                    .with_causes_of(&stall)
+                    .with_resource(resource)
             })?;
 
         let active = &hold.active;

@@ -1,6 +1,6 @@
 //! Connects to hosts with several addresses, some of which may not respond.
 
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 use crate::runtime::{ClientLookups, Runtime, lookup};
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
@@ -146,6 +146,7 @@ pub(crate) fn no_connection(address: &str, cause: io::ErrorKind) -> Error {
         _ => "",
     };
     Error::unavailable(format!("no connection to {address}{reason}"))
+        .with_cause(ErrorCause::Disconnected)
 }
 
 /// Like [`no_connection`], but attaches the cause.

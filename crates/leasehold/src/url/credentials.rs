@@ -6,7 +6,7 @@
 //! that differs from the client's own only in them.
 
 use super::parse::{Url, is_same_option};
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorCause, ErrorKind};
 use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
 use percent_encoding::percent_decode_str;
@@ -227,12 +227,18 @@ impl CredentialSource {
                     ErrorKind::Permission
                 };
 
-                Err(match &state.failure {
-                    // The user lacks a privilege. No text may follow the SQL that grants it.
-                    _ if error.has_fix_sql() => error.with_kind(kind),
-                    Some(failure) => Error::new(kind, format!("{error}, and {failure:?}")),
-                    None => Error::new(kind, format!("{error}: supply new credentials")),
-                })
+                // The user lacks a privilege. No text may follow the SQL that grants it.
+                if error.has_fix_sql() {
+                    return Err(error.with_kind(kind));
+                }
+
+                let message = match &state.failure {
+                    Some(failure) => format!("{error}, and {failure:?}"),
+                    None => format!("{error}: supply new credentials"),
+                };
+                Err(Error::new(kind, message)
+                    .with_cause(ErrorCause::Credentials)
+                    .with_causes_of([&error]))
             }
             Ok(session) => {
                 state.rejected_since = None;

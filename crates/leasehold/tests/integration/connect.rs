@@ -1,7 +1,7 @@
 //! Errors for URLs that do not lead to a store.
 #![cfg(feature = "redis")]
 
-use leasehold::{Client, Error, ErrorKind};
+use leasehold::{Client, Error, ErrorCause, ErrorKind};
 use leasehold_testkit::process::free_port;
 use std::error::Error as _;
 use std::io::{Read, Write};
@@ -87,6 +87,24 @@ async fn non_redis_server_is_config_error() {
                 .contains("does not speak the protocol of Redis"),
             "{error:?}"
         );
+    }
+}
+
+#[tokio::test]
+async fn error_of_several_servers_keeps_the_cause_of_each() {
+    let full = fake_server("-ERR max number of clients reached\r\n", false);
+    let full = full.strip_prefix("redis://").unwrap();
+    let closed = format!("127.0.0.1:{},127.0.0.1:{}", free_port(), free_port());
+
+    for url in [
+        format!("redlock://{full},{closed}"),
+        format!("redis+cluster://{full},{closed}"),
+        format!("redis+sentinel://{full},{closed}/main"),
+    ] {
+        let error = connect_error(&url).await;
+
+        assert!(error.has_cause(ErrorCause::ConnectionLimit), "{error:?}");
+        assert!(error.has_cause(ErrorCause::Disconnected), "{error:?}");
     }
 }
 

@@ -4,11 +4,14 @@ use crate::support::databases::Database;
 use crate::support::scenarios::until;
 use futures_util::future::join_all;
 use leasehold::diagnose::{Severity, diagnose};
-use leasehold::{Client, Guard, GuardState, Lock, TransactionCheck};
+use leasehold::{Client, ErrorCause, Guard, GuardState, Lock, TransactionCheck};
 use leasehold_testkit::mysql::MysqlServer;
+use leasehold_testkit::postgres::{Pooler, PostgresServer};
 use leasehold_testkit::sqlx::{
     self, AssertSqlSafe, Connection, Executor, MySqlConnection, PgConnection,
 };
+use std::io::Write;
+use std::net::TcpStream;
 use std::slice::from_ref;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -387,4 +390,21 @@ async fn mariadb_snapshot_isolation_needs_read_committed() {
     remedied.unwrap();
     let guide = include_str!("../../../../docs/clients/rust.md");
     assert!(guide.contains("innodb_snapshot_isolation") && guide.contains(message));
+}
+
+#[tokio::test]
+async fn full_pooler_is_reported_as_a_connection_limit() {
+    let server = PostgresServer::start();
+    let pooler = Pooler::start(&server);
+    let url = pooler.url();
+    let (_, address) = url.trim_end_matches("/postgres").split_once('@').unwrap();
+    // PgBouncer accepts 100 clients by default, and counts each from its first byte.
+    let mut clients = [(); 101].map(|()| TcpStream::connect(address).unwrap());
+    for client in &mut clients {
+        client.write_all(&[0]).unwrap();
+    }
+
+    let error = Client::connect(&url).await.unwrap_err();
+
+    assert!(error.has_cause(ErrorCause::ConnectionLimit), "{error:?}");
 }

@@ -2,7 +2,7 @@
 #![cfg(feature = "etcd")]
 
 use crate::support::scenarios::{self, TTL, acquire, acquire_short, open_error};
-use leasehold::{Client, Detached, ErrorKind, GuardState};
+use leasehold::{Client, Detached, ErrorCause, ErrorKind, GuardState};
 use leasehold_testkit::clock;
 use leasehold_testkit::etcd::EtcdServer;
 use leasehold_testkit::process::{Process, TempFolder, free_port, wait_until};
@@ -57,6 +57,15 @@ async fn connect_errors_name_the_remedy() {
         kind == ErrorKind::Permission && message.contains("permission to read and write the keys"),
         "{message}"
     );
+
+    let other_prefix = format!("{}?prefix=other/", url_with_user(&server, "app:right"));
+    for (url, cause) in [
+        (server.url(), ErrorCause::PasswordMissing),
+        (other_prefix, ErrorCause::NoPermission),
+    ] {
+        let error = Client::connect(&url).await.unwrap_err();
+        assert!(error.has_cause(cause), "{error:?}");
+    }
 }
 
 #[tokio::test]

@@ -413,9 +413,10 @@ async fn server_unfit_for_quorum_is_rejected() {
         RedisServer::start_with(&["--replicaof", "127.0.0.1", &servers.0[0].port().to_string()]);
     let error = connect_error(&url(&replica)).await;
     assert!(
-        error
-            .to_string()
-            .contains(&format!("127.0.0.1:{} is a replica", replica.port())),
+        error.to_string().contains(&format!(
+            "127.0.0.1:{} is a replica: redlock needs",
+            replica.port()
+        )),
         "{error}"
     );
 

@@ -406,7 +406,9 @@ impl AgentHold {
         let unconfirmed = |_| {
             let message = "the store did not confirm that the lock is detached";
             match locks.claims().iter().find_map(DetachedHold::stall_reason) {
-                Some(cause) => Error::unavailable(format!("{message}: {cause}")),
+                Some(cause) => {
+                    Error::unavailable(format!("{message}: {cause}")).with_causes_of([&cause])
+                }
                 None => Error::unavailable(message),
             }
         };

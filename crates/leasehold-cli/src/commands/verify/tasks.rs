@@ -11,7 +11,7 @@ use super::plan::Plan;
 use crate::os::child_process::ProcessLink;
 use crate::os::{self, json_lines};
 use futures_util::future::join_all;
-use leasehold::{Client, Error, ErrorKind, Guard, Instant, Lock, LockSet, LossReason};
+use leasehold::{Client, Error, ErrorCause, ErrorKind, Guard, Instant, Lock, LockSet, LossReason};
 use std::cell::{Cell, RefCell};
 use std::io::Write;
 use std::rc::Rc;
@@ -25,14 +25,6 @@ const BURST_INTERVAL: Duration = Duration::from_millis(25);
 
 /// How often a holder looks at its guard.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
-
-/// How the errors of the SQL stores, Redis and PgBouncer name a limit on connections. Their kind is
-/// that of any outage.
-const CONNECTION_LIMIT_TEXTS: [&str; 3] = [
-    "too many connections",
-    "too many clients",
-    "max_client_conn",
-];
 
 /// Sends a worker's records to the supervisor.
 #[derive(Debug)]
@@ -70,9 +62,9 @@ impl Reporter {
     /// if its process is paused while it waits for another of its locks.
     pub fn send_error(&self, error: &Error) {
         let message = format!("{error:?}");
-        if CONNECTION_LIMIT_TEXTS
-            .iter()
-            .any(|text| message.contains(text))
+        if error
+            .all_causes()
+            .any(|cause| cause == ErrorCause::ConnectionLimit)
         {
             self.send(&WorkerMessage::OutOfConnections(message));
         } else if !matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Lost) {

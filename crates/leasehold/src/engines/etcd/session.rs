@@ -5,7 +5,7 @@ use super::messages::{
     AuthenticateRequest, AuthenticateResponse, RangeRequest, WatchRequest, WatchResponse,
 };
 use crate::engines::record::support::servers::Login;
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorCause, ErrorKind};
 use crate::net::dial;
 use futures_util::{StreamExt, stream};
 use prost::Message;
@@ -257,23 +257,29 @@ pub(super) fn to_error(status: Status) -> Error {
     let error = match status.code() {
         Code::PermissionDenied => Error::permission(
             "the user has no permission to read and write the keys that begin with the prefix",
-        ),
+        )
+        .with_cause(ErrorCause::NoPermission),
         Code::Unauthenticated => Error::permission("the server refuses this user or password"),
         Code::InvalidArgument if mentions("authentication failed") => {
             Error::permission("the server refuses this user or password")
         }
         Code::InvalidArgument if mentions("user name is empty") => {
             Error::permission("the server asks for a user, and the URL has none")
+                .with_cause(ErrorCause::PasswordMissing)
         }
         Code::ResourceExhausted if mentions("space exceeded") => Error::unavailable(
             "the server has no space left: compact and defragment it, then run etcdctl alarm disarm",
         ),
-        Code::Aborted => Error::unavailable("the connection was lost"),
+        Code::Aborted => {
+            Error::unavailable("the connection was lost").with_cause(ErrorCause::Disconnected)
+        }
         Code::ResourceExhausted | Code::FailedPrecondition | Code::NotFound => {
             Error::unavailable("the server rejected the request for now: try again")
         }
         Code::InvalidArgument => Error::unexpected_reply("the server rejected the request"),
-        _ => Error::unavailable("the server did not answer").with_unknown_outcome(),
+        _ => Error::unavailable("the server did not answer")
+            .with_cause(ErrorCause::ServerTimeout)
+            .with_unknown_outcome(),
     };
 
     error.caused_by(status_cause(&status))

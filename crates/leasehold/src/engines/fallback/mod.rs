@@ -24,7 +24,7 @@ use crate::engine::{
     Capabilities, Context, DeferEvents, Engine, EngineFuture, EventSender, Inspection, Operation,
     Reply, Request, Usage,
 };
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 use crate::runtime::{Runtime, Unpoisoned};
 use health::Health;
 use leasehold_core::access::{Access, AccessLease, AccessReply, WhichStore};
@@ -220,7 +220,12 @@ impl Engine for FallbackEngine {
         let _deferred = DeferEvents::new();
         let mut state = self.shared.state();
         if state.closed {
-            return Some(request.refuse(Error::unavailable("the connection was closed")));
+            return Some(
+                request.refuse(
+                    Error::unavailable("the connection was closed")
+                        .with_cause(ErrorCause::Disconnected),
+                ),
+            );
         }
 
         let store = match request.operation {

@@ -1,6 +1,6 @@
 //! Credentials for an API server, looked up for each request because tokens expire.
 
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorCause, ErrorKind};
 use crate::net::file;
 use crate::runtime::Runtime;
 use chrono::DateTime;
@@ -84,6 +84,7 @@ fn read_token(path: &std::path::Path, kind: ErrorKind) -> Result<Secret, Error> 
             kind,
             format!("the token in {} cannot be read", path.display()),
         )
+        .with_cause(ErrorCause::Credentials)
         .caused_by(error)
     })?;
     Ok(Secret::bearer(&token))
@@ -170,7 +171,8 @@ impl ExecPlugin {
 
             // A plugin that has worked before may recover, so its failure counts as an outage. The
             // old token is used until it expires.
-            Err(error) => valid_for(&state.last, 0).ok_or(Error::unavailable(error.to_string())),
+            Err(error) => valid_for(&state.last, 0)
+                .ok_or(Error::unavailable(error.to_string()).with_causes_of([&error])),
         }
     }
 
@@ -419,5 +421,14 @@ mod tests {
             .await
             .unwrap_err();
         assert!(error.to_string().contains("sh, ") && error.to_string().ends_with("log in first"));
+    }
+
+    #[test]
+    fn unreadable_token_is_not_taken_for_a_network_error() {
+        let folder = tempfile::tempdir().unwrap();
+
+        let result = read_token(&folder.path().join("token"), ErrorKind::Unavailable);
+
+        assert!(result.is_err_and(|error| error.has_cause(ErrorCause::Credentials)));
     }
 }

@@ -3,7 +3,7 @@
 //! Each server has its own codes from 1900 on. Those listed here mean nothing on the other server
 //! that a statement or a login of this client could cause. `perror CODE` describes a code.
 
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 
 pub(super) const NO_SUCH_TABLE: u16 = 1146;
 
@@ -91,6 +91,7 @@ pub(super) fn statement_error(code: u16, setup_sql: &str) -> Error {
         GALERA_NOT_READY => Error::unavailable("this node has lost its Galera cluster"),
         1021 | 1040 | 1114 | 1203 => {
             Error::unavailable("the server has too many connections, or a full disk")
+                .with_cause(ErrorCause::ConnectionLimit)
         }
         // A record shrinks again as its waiters leave.
         1153 | 1301 => Error::unavailable(TOO_LARGE_MESSAGE),
@@ -170,7 +171,8 @@ pub(super) fn login_error(code: u16, endpoint: &str, database: &str, is_plaintex
         1049 => Error::config(format!(
             "{endpoint} has no database {database:?}: create it, or name another"
         )),
-        1040 | 1203 | 1226 => Error::unavailable(format!("{endpoint} has too many connections")),
+        1040 | 1203 | 1226 => Error::unavailable(format!("{endpoint} has too many connections"))
+            .with_cause(ErrorCause::ConnectionLimit),
         _ => Error::unavailable(format!("{endpoint} refuses the connection")),
     }
 }
@@ -201,6 +203,16 @@ mod tests {
             (false, true) => Reaction::UncertainOutage,
             (true, false) => Reaction::Permanent,
             (true, true) => Reaction::Unknown,
+        }
+    }
+
+    #[test]
+    fn connection_limits_have_their_cause() {
+        for error in [
+            statement_error(1040, ""),
+            login_error(1203, "h:1", "app", true),
+        ] {
+            assert!(error.has_cause(ErrorCause::ConnectionLimit), "{error}");
         }
     }
 

@@ -5,7 +5,7 @@ use super::error_codes::{self, NO_SUCH_TABLE};
 use super::products;
 #[cfg(feature = "tls")]
 use super::tls::Tls;
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorCause, ErrorKind};
 use crate::net::dial;
 #[cfg(feature = "tls")]
 use crate::net::tls::{Remedies, settings_error};
@@ -47,6 +47,7 @@ pub(super) fn statement_error(error: MyError, setup_sql: &str) -> Error {
     let MyError::Server(server) = &error else {
         let cause = dial::root_cause(&error);
         return Error::unavailable("the connection was lost")
+            .with_cause(ErrorCause::Disconnected)
             .caused_by(cause)
             .with_unknown_outcome();
     };

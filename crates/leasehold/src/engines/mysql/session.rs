@@ -4,7 +4,7 @@ use super::errors;
 use super::quit::QuitOnDrop;
 use super::settings::ServerSettings;
 use crate::engines::record::support::link::IoTask;
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 use crate::runtime::{Runtime, Unpoisoned};
 use futures_util::future::{Either, select};
 use leasehold_core::Instant;
@@ -168,7 +168,8 @@ impl Session {
     /// A query that was sent runs to completion even if the caller gives up, since other locks
     /// share the connection.
     async fn send(&self, query: Query) -> Results {
-        let lost_error = || Error::unavailable("the connection was lost");
+        let lost_error =
+            || Error::unavailable("the connection was lost").with_cause(ErrorCause::Disconnected);
         let to_error = |error| ScriptError { index: 0, error };
 
         // The server would close the connection, which other locks need.

@@ -7,7 +7,7 @@
 //! separate task and normally returns at once. The request waits for it for a limited time, and
 //! then uses the last credentials that the source has returned.
 
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 use crate::net::dial;
 use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
@@ -210,6 +210,7 @@ fn timeout_error() -> Error {
     Error::unavailable(
         "no credentials for the store: the service that issues them is not responding",
     )
+    .with_cause(ErrorCause::Credentials)
 }
 
 /// An error that is not from a request comes from a file or a program. It counts as transient if
@@ -223,11 +224,12 @@ fn to_error(error: &object_store::Error, has_worked: bool) -> Error {
         "no credentials for the store: {}",
         dial::root_cause(error).to_string().trim()
     );
-    if has_worked {
+    let error = if has_worked {
         Error::unavailable(message)
     } else {
         Error::permission(message)
-    }
+    };
+    error.with_cause(ErrorCause::Credentials)
 }
 
 impl<T: Send + Sync + 'static> CredentialProvider for RenewingProvider<T> {

@@ -1,7 +1,7 @@
 //! Sends the requests for credentials: to STS, an OAuth endpoint or the host's metadata service.
 
 use super::transport::xml_text;
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 use crate::net::http::{self, Http};
 use object_store::ClientOptions;
 use object_store::client::{
@@ -65,13 +65,7 @@ impl IssuerClient {
         let response = match self.http.pool().call(request).await {
             Ok(response) => response,
             Err(_) if is_metadata => return Err(no_credentials(self.http.has_responded())),
-            Err(error) => {
-                let error = self.http.request_error(&host, &*error);
-                return Err(Error::new(
-                    error.kind(),
-                    format!("no credentials from {host}: {error:?}"),
-                ));
-            }
+            Err(error) => return Err(self.request_error(&host, &*error)),
         };
 
         let status = response.status();
@@ -84,7 +78,22 @@ impl IssuerClient {
         if is_metadata && !is_transient(status, &body) {
             return Err(no_credentials(self.http.has_responded()));
         }
-        Err(status_error(&host, status, &body))
+        Err(status_error(&host, status, &body).with_cause(ErrorCause::Credentials))
+    }
+
+    fn request_error(&self, host: &str, failure: &(dyn std::error::Error + 'static)) -> Error {
+        let quoted = self.http.request_error(host, failure);
+        let error = Error::new(
+            quoted.kind(),
+            format!("no credentials from {host}: {quoted:?}"),
+        )
+        .with_cause(ErrorCause::Credentials)
+        .with_causes_of([&quoted]);
+
+        if http::is_pending_lookup(failure) {
+            return error.with_cause(ErrorCause::SlowLookup);
+        }
+        error
     }
 }
 
@@ -92,11 +101,12 @@ impl IssuerClient {
 /// callers infer from the store having responded to this client.
 fn no_credentials(had_credentials: bool) -> Error {
     if had_credentials {
-        return Error::unavailable("this host does not renew the credentials for the store");
+        return Error::unavailable("this host does not renew the credentials for the store")
+            .with_cause(ErrorCause::Credentials);
     }
     Error::permission(
         "there are no credentials for this store: log in with the cloud's own program, or set the variables that it reads, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-    )
+    ).with_cause(ErrorCause::Credentials)
 }
 
 /// True if a retry may succeed. STS sends the listed codes with status 400.

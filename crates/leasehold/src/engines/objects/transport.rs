@@ -1,7 +1,7 @@
 //! Sends the requests of `object_store` and converts error responses.
 
 use super::credentials::RenewalFailure;
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 use crate::net::dial;
 use crate::net::http::{self, Http};
 use object_store::ClientOptions;
@@ -168,6 +168,7 @@ fn status_error(status: StatusCode, body: &str) -> Option<Error> {
             Error::config("the server rejects all requests: the clock of this host is wrong")
         } else if has_expired(body) {
             Error::unavailable("the server says that the credentials have expired: renew them")
+                .with_cause(ErrorCause::Credentials)
         } else if mentions(&[
             "AuthorizationHeaderMalformed",
             "PermanentRedirect",

@@ -3,7 +3,7 @@
 //! The codes are those of the appendix "PostgreSQL Error Codes" of its manual.
 
 use super::sql::Sql;
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 
 /// Returns the error for a code. One that is not listed is permanent while the client connects, and
 /// an outage afterwards: see [`Error::unexpected_reply`].
@@ -32,7 +32,8 @@ pub(super) fn to_error(code: &str, server: &str, sql: &Sql) -> Error {
         ),
         (_, "57014") => unavailable("cancelled the statement"),
         (_, "57P03") => unavailable("is starting or shutting down"),
-        ("53", _) => unavailable("has too many connections, a full disk, or no free memory"),
+        ("53", _) => unavailable("has too many connections, a full disk, or no free memory")
+            .with_cause(ErrorCause::ConnectionLimit),
 
         // Outages, in which it may have been committed.
         ("08" | "57", _) => unavailable("closed the connection").with_unknown_outcome(),

@@ -5,7 +5,7 @@ use super::error_codes;
 use super::products::{short_version, unsupported_product};
 use super::session::Session;
 use super::sql::Sql;
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 use crate::net::dial;
 #[cfg(feature = "tls")]
 use crate::net::tls::{self, Remedies};
@@ -47,6 +47,7 @@ fn response_of(error: &Error) -> Option<&DbError> {
 fn server_error(server: &str, error: PgError, sql: &Sql) -> Error {
     let Some(response) = error.as_db_error().cloned() else {
         return Error::unavailable("the connection was lost")
+            .with_cause(ErrorCause::Disconnected)
             .caused_by(error)
             .with_unknown_outcome();
     };
@@ -57,7 +58,12 @@ fn server_error(server: &str, error: PgError, sql: &Sql) -> Error {
         ))
         .caused_by(response);
     }
-    error_codes::to_error(response.code().code(), server, sql).caused_by(response)
+
+    let mut mapped = error_codes::to_error(response.code().code(), server, sql);
+    if is_from_pooler(&error, "max_client_conn") {
+        mapped = mapped.with_cause(ErrorCause::ConnectionLimit);
+    }
+    mapped.caused_by(response)
 }
 
 /// This error shares its code with fixed limits, but passes. Its translations keep the word `NOTIFY`.

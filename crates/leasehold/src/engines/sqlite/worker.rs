@@ -9,7 +9,7 @@ use super::store::Store;
 use super::view;
 use super::wake::{WakeDir, WakeSocket};
 use crate::engine::{Context, Event, EventSender, Inspection, Operation, Reply, Request};
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorCause, ErrorKind};
 use crate::runtime::Runtime;
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use std::collections::{BTreeSet, VecDeque};
@@ -321,7 +321,9 @@ impl Notifier {
 }
 
 pub(super) fn closed_error() -> Error {
-    Error::unavailable("the connection was closed").with_engine(NAME)
+    Error::unavailable("the connection was closed")
+        .with_cause(ErrorCause::Disconnected)
+        .with_engine(NAME)
 }
 
 pub(super) fn timeout_error() -> Error {

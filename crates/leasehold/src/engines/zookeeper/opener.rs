@@ -13,7 +13,7 @@ use crate::engines::record::support::link::{IoTask, Opener, drive, max_retry_del
 use crate::engines::record::support::servers::Servers;
 #[cfg(feature = "tls")]
 use crate::engines::record::support::servers::host_and_port;
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 use crate::net::dial;
 use crate::runtime::{Runtime, Unpoisoned};
 use crate::url::CredentialSource;
@@ -265,7 +265,10 @@ impl ZookeeperOpener {
             // A server may send its reason just before it closes the connection.
             None => match preparing.await {
                 Err(rejection @ ZooKeeperError::Rejected(_)) => Err(rejection),
-                _ => return Err(Error::unavailable("the connection was lost")),
+                _ => {
+                    return Err(Error::unavailable("the connection was lost")
+                        .with_cause(ErrorCause::Disconnected));
+                }
             },
         };
         let connection = prepared.map_err(|failure| to_error(failure).with_server(host))?;

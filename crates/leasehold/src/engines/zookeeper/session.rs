@@ -2,7 +2,7 @@
 
 use super::messages::{Message, Reader, Stat, code, opcode};
 use crate::engine::changes::{NextChange, Subscribers};
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 use crate::runtime::{Runtime, Unpoisoned};
 use futures_util::future::select;
 use std::collections::VecDeque;
@@ -357,9 +357,9 @@ pub(super) async fn read_message(input: &mut (impl AsyncRead + Unpin)) -> io::Re
 
 pub(super) fn to_error(failure: ZooKeeperError) -> Error {
     match failure {
-        ZooKeeperError::ConnectionLost => {
-            Error::unavailable("the connection was lost").with_unknown_outcome()
-        }
+        ZooKeeperError::ConnectionLost => Error::unavailable("the connection was lost")
+            .with_cause(ErrorCause::Disconnected)
+            .with_unknown_outcome(),
         ZooKeeperError::Rejected(code::NO_AUTH) => Error::permission(
             "the user lacks the permissions cdrw on the node leasehold, or its password is wrong",
         ),

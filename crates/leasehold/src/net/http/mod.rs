@@ -7,7 +7,10 @@
 mod pool;
 mod resolver;
 
-use crate::error::Error;
+#[cfg(feature = "objects")]
+pub(crate) use resolver::is_pending_lookup;
+
+use crate::error::{Error, ErrorCause};
 use crate::net::tls::{self, Remedies, Roots, client_config};
 use crate::net::{Verify, dial};
 use crate::runtime::{Runtime, Unpoisoned};
@@ -111,9 +114,7 @@ impl Http {
     pub(crate) fn client(&self) -> Result<HttpPool, Error> {
         let state = self.state.locked();
         if self.runtime.now() < state.paused_until {
-            return Err(Error::unavailable(format!(
-                "the server {TOO_MANY_REQUESTS}"
-            )));
+            return Err(throttled_error(StatusCode::TOO_MANY_REQUESTS));
         }
         Ok(state.client.clone())
     }
@@ -200,7 +201,7 @@ impl Http {
             // If the server has responded before, the settings are right and its certificate may
             // become valid again. The error is then an outage, which is retried.
             return if self.has_responded() {
-                Error::unavailable(format!("{tls_error:?}"))
+                Error::unavailable(format!("{tls_error:?}")).with_causes_of([&tls_error])
             } else {
                 tls_error
             };
@@ -209,7 +210,8 @@ impl Http {
         // Once connected, the server may have executed the request.
         if !is_connect {
             let cause = dial::root_cause(error);
-            let lost = Error::unavailable(format!("the connection to {address} was lost"));
+            let lost = Error::unavailable(format!("the connection to {address} was lost"))
+                .with_cause(ErrorCause::Disconnected);
             return lost.caused_by(cause).with_unknown_outcome();
         }
 
@@ -299,12 +301,11 @@ pub(crate) fn is_throttled(status: StatusCode) -> bool {
     )
 }
 
-const TOO_MANY_REQUESTS: &str = "has too many requests, and asks for a pause";
-
 /// Returns the error for a throttled request. Only 429 proves that the request was not executed: a
 /// gateway also returns 503 if it loses the server's response.
 pub(crate) fn throttled_error(status: StatusCode) -> Error {
-    let error = Error::unavailable(format!("the server {TOO_MANY_REQUESTS}"));
+    let error = Error::unavailable("the server has too many requests, and asks for a pause")
+        .with_cause(ErrorCause::Throttled);
     if status == StatusCode::TOO_MANY_REQUESTS {
         error
     } else {
@@ -324,7 +325,7 @@ pub(crate) fn unexpected_status(status: StatusCode) -> Error {
 
 /// Returns true if a request was throttled and definitely not executed.
 pub(crate) fn is_rate_limit(error: &Error) -> bool {
-    !error.outcome_unknown() && error.to_string().ends_with(TOO_MANY_REQUESTS)
+    !error.outcome_unknown() && error.has_cause(ErrorCause::Throttled)
 }
 
 /// Runs a client's first requests on the driver's thread, where its connections stay. The timeout
@@ -354,8 +355,9 @@ where
         result.unwrap_or_else(timed_out)
     });
 
-    task.await
-        .unwrap_or_else(|| Err(Error::unavailable("the client was closed")))
+    task.await.unwrap_or_else(|| {
+        Err(Error::unavailable("the client was closed").with_cause(ErrorCause::Disconnected))
+    })
 }
 
 /// Converts a time of the store's clock. Returns `None` for 0, which stands for a missing header.

@@ -65,15 +65,18 @@ where
     F: Future<Output = Result<T, E>>,
     E: StdError + Send + Sync + 'static,
 {
-    let is_pending = |error: &E| dial::causes(error).any(<dyn StdError>::is::<PendingLookup>);
-
     for _ in 1..dial::LOOKUP_TIMEOUT.as_millis() / ATTEMPT_TIMEOUT.as_millis() {
         match send().await {
-            Err(error) if is_pending(&error) => {}
+            Err(error) if is_pending_lookup(&error) => {}
             sent => return Ok(sent?),
         }
     }
     Ok(send().await?)
+}
+
+/// True if a request has failed only because a lookup has not finished.
+pub(crate) fn is_pending_lookup(error: &(dyn StdError + 'static)) -> bool {
+    dial::causes(error).any(<dyn StdError>::is::<PendingLookup>)
 }
 
 #[derive(Debug)]

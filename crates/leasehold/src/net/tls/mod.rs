@@ -10,7 +10,7 @@ pub(crate) use certificate::X509;
 pub(crate) use identity::{certify, parse_key};
 pub(crate) use renewal::{Pem, Renewable};
 
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorCause};
 use crate::net::{Verify, dial};
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
@@ -271,16 +271,9 @@ pub(crate) fn rejection_error(
     }
 }
 
-const SETTINGS_ERROR_PREFIX: &str = "no TLS with ";
-
 /// Returns the error for a handshake that fails until a certificate or a setting changes.
 pub(crate) fn settings_error(address: &str, reason: &str) -> Error {
-    Error::config(format!("{SETTINGS_ERROR_PREFIX}{address}: {reason}"))
-}
-
-/// True for an error of [`settings_error`].
-pub(crate) fn is_settings_error(error: &Error) -> bool {
-    error.kind() == ErrorKind::Config && error.to_string().contains(SETTINGS_ERROR_PREFIX)
+    Error::config(format!("no TLS with {address}: {reason}")).with_cause(ErrorCause::TlsSettings)
 }
 
 /// True if WebPKI rejects a certificate for its format, regardless of its issuer.

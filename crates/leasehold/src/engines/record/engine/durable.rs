@@ -8,7 +8,7 @@
 use crate::engine::{Operation, Reply, Request};
 use crate::engines::record::store::text;
 use crate::engines::record::store::{RecordStore, Stored};
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 use leasehold_core::table::HoldState;
 use leasehold_core::{ClaimId, ClaimReply, LeaseSpan, RenewReply, RequestError, Token};
 use std::time::Duration;
@@ -52,7 +52,10 @@ pub(super) async fn confirm(store: &dyn RecordStore, request: &Request, mut repl
 
 /// The error for a grant or a renewal that the confirming server does not have.
 pub(crate) fn lost_before_durable() -> Error {
-    Error::unavailable("the lock was lost before it was durable").with_unknown_outcome()
+    // The confirmation went to another server than the write, as after a failover.
+    Error::unavailable("the lock was lost before it was durable")
+        .with_cause(ErrorCause::Disconnected)
+        .with_unknown_outcome()
 }
 
 /// Returns the rest of a claim's lease. `None` unless it holds the lock, with `token` if given.

@@ -42,7 +42,7 @@ use crate::engine::{
 use crate::engines::record::claims::{Claims, ForeignQueue, WaiterEvent};
 use crate::engines::record::pacing::is_waiting_claim;
 use crate::engines::record::store::RecordStore;
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 use crate::runtime::{Runtime, Unpoisoned};
 use backlog::Backlog;
 use futures_util::future::join;
@@ -625,5 +625,7 @@ fn is_grant(reply: &Reply) -> bool {
 }
 
 fn closed_error(engine: &'static str) -> Error {
-    Error::unavailable("the connection was closed").with_engine(engine)
+    Error::unavailable("the connection was closed")
+        .with_cause(ErrorCause::Disconnected)
+        .with_engine(engine)
 }

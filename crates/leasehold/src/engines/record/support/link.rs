@@ -7,7 +7,7 @@
 //! open before they use it again.
 
 use crate::engines::record::claims::{Claims, Sleeper};
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 use crate::net::dial;
 use crate::net::hosts::RETRY_DELAYS;
 use crate::runtime::Runtime;
@@ -267,7 +267,7 @@ impl<O: Opener> Links<O> {
 }
 
 fn closed_error() -> Error {
-    Error::unavailable("the connection was closed")
+    Error::unavailable("the connection was closed").with_cause(ErrorCause::Disconnected)
 }
 
 struct Reconnector<O: Opener> {
@@ -366,7 +366,7 @@ impl<O: Opener> Reconnector<O> {
     /// then an outage, which ends when a file has been written completely or a certificate renewed.
     #[cfg(feature = "tls")]
     fn retry_certificate_error(&self, error: Error) -> Error {
-        if self.claims.activity.has_connected() && crate::net::tls::is_settings_error(&error) {
+        if self.claims.activity.has_connected() && error.has_cause(ErrorCause::TlsSettings) {
             return error.with_kind(crate::error::ErrorKind::Unavailable);
         }
         error

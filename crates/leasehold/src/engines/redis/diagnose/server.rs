@@ -5,7 +5,7 @@ use crate::engines::redis::transport::connection::{Connection, DeadlineWatch, On
 use crate::engines::redis::transport::errors::{CommandError, to_reply};
 use crate::engines::redis::transport::handshake;
 use crate::engines::redis::transport::node::timeout_error;
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 use crate::finding::text;
 use crate::net::dial;
 use crate::runtime::Runtime;
@@ -163,7 +163,8 @@ impl Server {
             Reply::Error(code, _) if code == "NOPERM" => Err(Error::permission(format!(
                 "the user has no permission for the command SELECT: ACL SETUSER {} +select",
                 self.user
-            ))),
+            ))
+            .with_cause(ErrorCause::NoPermission)),
             Reply::Error(code, _) if code == "ERR" => {
                 Err(CommandError::NoDatabase(database).into_error(self.space()))
             }

@@ -10,7 +10,7 @@ use crate::engines::redis::transport::connection::Connection;
 use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::node::Node;
 use crate::engines::redis::transport::script::{eval_cmd, single_reply};
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 use crate::runtime::Unpoisoned;
 use leasehold_core::Instant;
 use leasehold_wire::quorum::Membership;
@@ -32,7 +32,8 @@ impl Member {
         let addr = addr_of(&node.target);
         let membership = Mutex::new(Err(Error::unavailable(format!(
             "{addr} did not answer in time"
-        ))));
+        ))
+        .with_cause(ErrorCause::ServerTimeout)));
 
         Member {
             node,
@@ -71,7 +72,8 @@ impl Member {
             return error;
         }
 
-        let named = Error::new(error.kind(), format!("{}: {text}", self.addr));
+        let named =
+            Error::new(error.kind(), format!("{}: {text}", self.addr)).with_causes_of([&error]);
         if error.outcome_unknown() {
             named.with_unknown_outcome()
         } else {

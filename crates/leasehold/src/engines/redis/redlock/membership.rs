@@ -11,9 +11,8 @@ use super::Quorum;
 use super::member::{Member, eval_on};
 use super::membership_plan::{Action, Status, plan_all};
 use crate::engine::Event;
-use crate::engines::redis::transport::errors::REPLICA_ERROR;
 use crate::engines::redis::transport::script::to_replies;
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorCause, ErrorKind};
 use crate::runtime::Unpoisoned;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -67,11 +66,8 @@ pub(super) fn connect_all(
             let connected = member.node.keep_connected().await;
             connected.map_err(|error| {
                 // The replica error advises naming the primary, which is wrong for Redlock, so it
-                // is replaced. Its leading "the server" has become an address by now.
-                if error
-                    .to_string()
-                    .contains(REPLICA_ERROR.trim_start_matches("the server"))
-                {
+                // is replaced.
+                if error.has_cause(ErrorCause::Replica) {
                     replica_error(&member.addr)
                 } else {
                     member.with_addr(error)
@@ -244,7 +240,8 @@ fn update_members(
                     Some(Ok(_)) => Error::unavailable(format!(
                         "{addr} is new, and all servers must be reachable once before they are first used"
                     )),
-                    None => Error::unavailable(format!("{addr} did not answer in time")),
+                    None => Error::unavailable(format!("{addr} did not answer in time"))
+                        .with_cause(ErrorCause::ServerTimeout),
                 })
             }
         };
@@ -435,7 +432,8 @@ async fn read_status(member: &Member, deadline: Instant) -> Result<Status, Error
     let results = to_replies(values.await)
         .map_err(|error| member.with_addr(error.into_error(&locks.space)))?;
     let [record, time, role, max_token, names] = results.as_slice() else {
-        return Err(Error::unavailable(format!("{addr} did not answer")));
+        return Err(Error::unavailable(format!("{addr} did not answer"))
+            .with_cause(ErrorCause::ServerTimeout));
     };
 
     if matches!(role, Reply::List(role) if !matches!(&role[..], [Reply::Bytes(role), ..] if role == b"master"))

@@ -30,7 +30,7 @@ use crate::engine::{
     Capabilities, Context, Engine, EngineFuture, Event, EventSender, Inspection, Operation, Reach,
     Reply, Request, map_error,
 };
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorCause, ErrorKind};
 use crate::runtime::{CallerRuntime, Runtime, Unpoisoned};
 use crate::url::CredentialSource;
 use config::Config;
@@ -308,11 +308,11 @@ impl Quorum {
         let lease = request.terms.ttl + request.terms.lock_delay;
         if lease > self.max_ttl {
             let max_ttl = self.max_ttl;
-            // The Java client reads the limit from this message.
+            // Released Java clients read the limit from this message.
             return Err(Error::config(format!(
                 "a lease of {lease:?} is longer than {max_ttl:?}, the quarantine of a server that lost its data: set ?max_ttl= \
                 in the URL of all clients, or use a shorter TTL"
-            )));
+            )).with_cause(ErrorCause::TtlTooLong { max_ttl }));
         }
 
         Ok(())
@@ -463,7 +463,8 @@ impl Quorum {
                 .find(is_common)
                 .map_or(ErrorKind::Unavailable, Error::kind),
             message,
-        );
+        )
+        .with_causes_of(errors);
 
         if errors.iter().any(Error::outcome_unknown) {
             error.with_unknown_outcome()

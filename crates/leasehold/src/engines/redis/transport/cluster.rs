@@ -14,7 +14,7 @@ use super::handshake;
 use super::node::{ClientContext, IO_TIMEOUT, Node};
 use super::script::to_replies;
 use super::slots::SlotOwners;
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorCause, ErrorKind};
 use crate::net::dial;
 use crate::net::hosts::{HostAttempts, RETRY_DELAYS};
 use crate::runtime::{Runtime, Unpoisoned};
@@ -228,7 +228,7 @@ impl Cluster {
 
         Error::unavailable(format!(
             "{error}; the cluster announces this address, which is not in the URL: set cluster-announce-ip on each node to an address that clients can reach"
-        ))
+        )).with_causes_of([&error])
     }
 
     /// Returns the node that owns a slot. `None` selects the slot of the keys that all locks share.
@@ -445,7 +445,8 @@ impl Cluster {
         let texts: Vec<String> = errors.iter().map(|(_, error)| error.to_string()).collect();
         let first_error = errors.first().map(|(_, error)| error);
         let kind = first_error.map_or(ErrorKind::Unavailable, Error::kind);
-        fallback.ok_or_else(|| Error::new(kind, texts.join("; ")))
+        let quoted = errors.iter().map(|(_, error)| error);
+        fallback.ok_or_else(|| Error::new(kind, texts.join("; ")).with_causes_of(quoted))
     }
 
     async fn query_seed(&self, seed: &Target) -> Result<SlotReport, Error> {
@@ -460,10 +461,10 @@ impl Cluster {
         };
 
         let timed_out = || {
-            Err(Error::unavailable(format!(
-                "{:?} did not answer in time",
-                seed.address
-            )))
+            Err(
+                Error::unavailable(format!("{:?} did not answer in time", seed.address))
+                    .with_cause(ErrorCause::ServerTimeout),
+            )
         };
         dial::with_stall_timeout(runtime, IO_TIMEOUT, query)
             .await
@@ -517,7 +518,10 @@ async fn query_node(
         )
         .await;
 
-    let timed_out = || Error::unavailable(format!("{:?} did not answer in time", target.address));
+    let timed_out = || {
+        Error::unavailable(format!("{:?} did not answer in time", target.address))
+            .with_cause(ErrorCause::ServerTimeout)
+    };
     let mut results = to_replies(result.ok_or_else(timed_out)?)
         .map_err(|error| error.while_connecting(target))?;
 

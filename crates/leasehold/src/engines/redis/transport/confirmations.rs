@@ -14,12 +14,12 @@
 
 use super::cluster::Redirect;
 use super::connection::{Connection, Values};
-use super::errors::{CommandError, REPLICA_ERROR};
+use super::errors::{CommandError, read_only_error};
 use super::node::{ConnKind, Node};
 use super::online_replicas::OnlineReplicas;
 use super::script::{eval_cmd, single_reply, to_replies};
 use crate::engine::{Request, UrlReplicas};
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 use crate::runtime::Unpoisoned;
 use leasehold_core::{Durability, Instant};
 use leasehold_wire::{Call, Reply, Space};
@@ -289,13 +289,14 @@ impl Node {
                 "the lock must be on {required} replica{}, and {:?} has {connected}: connect more replicas, or ask for fewer",
                 if required == 1 { "" } else { "s" },
                 self.target.address
-            )));
+            )).with_cause(ErrorCause::TooFewReplicas));
         }
 
         match single_reply(wait_reply.await, "WAIT") {
             Ok(Reply::Int(acked)) if acked < required.into() => Err(Error::unavailable(format!(
                 "{acked} of {required} replicas had the lock in time"
-            ))),
+            ))
+            .with_cause(ErrorCause::TooFewReplicas)),
             Ok(_) => Ok(written),
             Err(error) => Err(error.into_error(&self.target.space)),
         }
@@ -468,8 +469,8 @@ impl Node {
         let is_replica =
             |reply: &Reply| matches!(reply, Reply::Error(code, _) if code == "READONLY");
         if written.iter().any(is_replica) {
-            conn.close_with_reason(REPLICA_ERROR);
-            return Err(Error::unavailable(REPLICA_ERROR));
+            conn.close_with_reason(read_only_error());
+            return Err(read_only_error());
         }
 
         let rest = written.split_off(written.len().saturating_sub(N));

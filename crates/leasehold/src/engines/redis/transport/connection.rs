@@ -15,6 +15,7 @@ use super::request_queue::{RequestQueue, Timing};
 use super::round_trip::MinRoundTrip;
 use super::socket::Socket;
 use crate::engine::changes::{NextChange, Subscribers};
+use crate::error::Error;
 use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
 use leasehold_wire::Space;
@@ -99,7 +100,7 @@ struct Shared {
     garbled: AtomicBool,
     run_id: OnceLock<String>,
     features: OnceLock<ServerFeatures>,
-    close_reason: OnceLock<&'static str>,
+    close_reason: OnceLock<Error>,
     counter_raises: CounterRaises,
     /// The tasks that wait for a key to change, by key. The server reports a change with an
     /// *invalidation* message (client tracking).
@@ -403,14 +404,14 @@ impl Connection {
     }
 
     /// Closes the connection. Errors report `reason` until there is a new connection.
-    pub(crate) fn close_with_reason(&self, reason: &'static str) {
+    pub(crate) fn close_with_reason(&self, reason: Error) {
         // The first reason wins.
         let _ = self.0.close_reason.set(reason);
         self.close();
     }
 
-    pub(crate) fn close_reason(&self) -> Option<&'static str> {
-        self.0.close_reason.get().copied()
+    pub(crate) fn close_reason(&self) -> Option<Error> {
+        self.0.close_reason.get().cloned()
     }
 
     /// Closes the socket, from any thread. Nothing is sent afterwards, and pending requests fail.

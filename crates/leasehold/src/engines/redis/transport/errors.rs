@@ -3,7 +3,7 @@
 use super::config::{Address, Target};
 use super::connection::NoReply;
 use super::shards;
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorCause};
 use crate::net::dial;
 use leasehold_wire::{Malformed, Reply, Space, scripts};
 use redis::Value;
@@ -84,6 +84,7 @@ impl CommandError {
                 rejection_error(&code, &detail, name, space)
             }
             CommandError::Connect(cause) => Error::unavailable("no connection could be opened")
+                .with_cause(ErrorCause::Disconnected)
                 .caused_by(dial::root_cause(&*cause)),
             CommandError::NotRedis => Error::config(
                 "the server does not speak the protocol of Redis: check host and port, or write rediss:// if it expects TLS",
@@ -97,6 +98,7 @@ impl CommandError {
             CommandError::NotSent => Error::unavailable("the request could not be sent"),
             CommandError::Unknown => {
                 Error::unavailable("the connection ended before the reply arrived")
+                    .with_cause(ErrorCause::Disconnected)
                     .with_unknown_outcome()
             }
             CommandError::Malformed(malformed) => {
@@ -135,7 +137,7 @@ impl CommandError {
             CommandError::NotSent | CommandError::Unknown => Error::unavailable(format!(
                 "no connection to {addr}: it was closed before the server replied{}",
                 close_hint(&target.address)
-            )),
+            )).with_cause(ErrorCause::Disconnected),
             CommandError::Sharded(rejection) => shards::to_error(
                 rejection.as_deref(),
                 &target.space,
@@ -151,7 +153,7 @@ impl CommandError {
             {
                 Error::permission(format!(
                     "{addr} asks for a password, and the URL has none after its user name; a password alone is written redis://:PASSWORD@HOST"
-                ))
+                )).with_cause(ErrorCause::PasswordMissing)
             }
             error => error.translate(&target.space).with_server(&addr),
         }
@@ -170,16 +172,19 @@ fn close_hint(address: &Address) -> &'static str {
     }
 }
 
-pub(crate) const REPLICA_ERROR: &str =
-    "the server is a replica and takes no writes: name the primary";
+/// Returns the error for a write that a replica has rejected.
+pub(super) fn read_only_error() -> Error {
+    Error::unavailable("the server is a replica and takes no writes: name the primary")
+        .with_cause(ErrorCause::Replica)
+}
 
 fn rejection_error(code: &str, detail: &str, name: &'static str, space: &Space) -> Error {
     let unavailable = |message: &str| Error::unavailable(message);
     match code {
         "DENIED" => Error::permission(
             "the server is in protected mode and takes only clients on its own host: set requirepass there, and the password in the URL",
-        ),
-        "NOAUTH" => Error::permission("the server asks for a password, and the URL has none"),
+        ).with_cause(ErrorCause::ProtectedMode),
+        "NOAUTH" => Error::permission("the server asks for a password, and the URL has none").with_cause(ErrorCause::PasswordMissing),
         "WRONGPASS" => Error::permission("the server refuses this user or password"),
         "NOPERM" => permission_error(code, detail, name, space),
         "LOADING" => unavailable("the server is loading its data"),
@@ -188,7 +193,7 @@ fn rejection_error(code: &str, detail: &str, name: &'static str, space: &Space) 
         "CLUSTERDOWN" => unavailable(
             "the cluster is down: redis-cli --cluster check shows which slots have no node",
         ),
-        "READONLY" => unavailable(REPLICA_ERROR),
+        "READONLY" => read_only_error(),
         "MISCONF" => unavailable("the server cannot save its data and takes no writes"),
         "OOM" => unavailable("the server is out of memory"),
         "NOREPLICAS" => unavailable("the server has too few replicas to take writes"),
@@ -201,7 +206,7 @@ fn rejection_error(code: &str, detail: &str, name: &'static str, space: &Space) 
         "WRONGTYPE" => Error::config(
             "this name is in use by a key of another kind, such as a Redisson lock: use another \
              ?prefix=, and take both locks while you migrate (in Java: leasehold-migration)",
-        ),
+        ).with_cause(ErrorCause::WrongKeyType),
         "NOSCRIPT" => Error::unsupported("the server does not cache scripts and rejects EVAL"),
         "ERR"
             if detail.starts_with("The user executing the script")
@@ -216,7 +221,7 @@ fn rejection_error(code: &str, detail: &str, name: &'static str, space: &Space) 
             ))
         }
         "ERR" if detail.starts_with("max number of clients") => {
-            unavailable("the server has too many clients")
+            unavailable("the server has too many clients").with_cause(ErrorCause::ConnectionLimit)
         }
         // A Cluster aborted the script at a key on another node. The script may already have
         // written something by then.
@@ -240,19 +245,15 @@ fn no_publish_error(detail: &str) -> Error {
     let is_forbidden = ["permission", "the user executing"]
         .iter()
         .any(|phrase| lower.contains(phrase));
-    let kind = if is_forbidden {
-        ErrorKind::Permission
-    } else {
-        ErrorKind::Unsupported
-    };
 
     let text = error_text("", detail);
-    Error::new(
-        kind,
-        format!(
-            "the lock was not released at once: the holder must be notified first, and the server rejects PUBLISH from a script ({text:?}); force-release it without --now"
-        ),
-    )
+    let message = format!(
+        "the lock was not released at once: the holder must be notified first, and the server rejects PUBLISH from a script ({text:?}); force-release it without --now"
+    );
+    if is_forbidden {
+        return Error::permission(message).with_cause(ErrorCause::NoPermission);
+    }
+    Error::unsupported(message)
 }
 
 const MAX_SHOWN_CHARS: usize = 300;
@@ -307,6 +308,7 @@ fn permission_error(code: &str, detail: &str, name: &'static str, space: &Space)
     Error::permission(format!(
         "the user has no permission for {missing} ({text:?})"
     ))
+    .with_cause(ErrorCause::NoPermission)
 }
 
 /// Returns the command that is actually sent: `EVALSHA` for a script's name.
@@ -349,6 +351,7 @@ pub(crate) fn to_reply(value: Value) -> Reply {
 mod tests {
     use super::*;
     use crate::engines::redis::transport::config::RedisOptions;
+    use crate::error::ErrorKind;
 
     #[test]
     fn unknown_reply_is_permanent_only_while_connecting() {

@@ -9,7 +9,7 @@ use super::confirmations::Confirmations;
 use super::connection::{Connection, DeadlineWatch};
 use super::handshake::{self, Handshake};
 use super::sentinel;
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorCause, ErrorKind};
 use crate::net::dial;
 use crate::runtime::{CallerRuntime, Runtime, Unpoisoned};
 use futures_util::future::{Either, abortable, select};
@@ -252,10 +252,12 @@ impl Node {
             Some(link) if !link.connection.is_closed() => Ok(Arc::clone(&link.connection)),
             link => Err(links.error.clone().unwrap_or_else(|| {
                 let reason = link.and_then(|link| link.connection.close_reason());
-                let error =
-                    Error::unavailable(reason.unwrap_or("there is currently no connection"));
+                let error = reason.unwrap_or_else(|| {
+                    Error::unavailable("there is currently no connection")
+                        .with_cause(ErrorCause::Disconnected)
+                });
                 match self.runtime.lookups().describe_slow() {
-                    Some(lookup) => error.with_hint(&lookup),
+                    Some(lookup) => error.with_hint(&lookup).with_cause(ErrorCause::SlowLookup),
                     None => error,
                 }
             })),
@@ -442,7 +444,9 @@ impl Node {
                 if self.has_connected.load(Ordering::Relaxed)
                     && matches!(error.kind(), ErrorKind::Config | ErrorKind::Unsupported) =>
             {
-                ConnectFailure::Error(Error::unavailable(error.to_string()))
+                ConnectFailure::Error(
+                    Error::unavailable(error.to_string()).with_causes_of([&error]),
+                )
             }
             failure => failure,
         })
@@ -639,4 +643,5 @@ pub(crate) fn timeout_error(target: &Target) -> Error {
     };
 
     Error::unavailable(format!("{:?} did not answer in time{hint}", target.address))
+        .with_cause(ErrorCause::ServerTimeout)
 }

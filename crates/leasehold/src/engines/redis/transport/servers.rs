@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, Redirect};
 use super::config::Address;
 use super::connection::Connection;
-use super::errors::{CommandError, REPLICA_ERROR};
+use super::errors::{CommandError, read_only_error};
 use super::failover::FailoverTracker;
 use super::node::Node;
 use crate::engine::UrlReplicas;
@@ -69,7 +69,7 @@ impl Servers {
     ) -> Option<(Arc<Cluster>, Redirect)> {
         if error.has_code("READONLY") {
             // The next connection resolves the address again, which leads to the new primary.
-            conn.close_with_reason(REPLICA_ERROR);
+            conn.close_with_reason(read_only_error());
         }
 
         let Servers::Cluster(cluster) = self else {

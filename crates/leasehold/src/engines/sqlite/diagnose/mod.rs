@@ -10,7 +10,7 @@ pub(crate) use temp_database::TempDatabase;
 use super::config::Config;
 use super::store::unknown_boot_error;
 use super::worker::NAME;
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 use crate::finding::Finding;
 use crate::runtime::{Runtime, boot_clock};
 use std::time::Duration;
@@ -42,6 +42,7 @@ pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding
         Error::unavailable(format!(
             "the file system of {path} did not answer within {secs} s"
         ))
+        .with_cause(ErrorCause::ServerTimeout)
     };
     checked
         .await
