@@ -65,6 +65,7 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
                     return Some(Err(ParseError {
                         id,
                         message: message.into(),
+                        code: None,
                     }));
                 }
             }
@@ -101,10 +102,10 @@ impl Outbox {
     }
 
     /// Sends the response to a line that is not a valid request.
-    pub fn reject(&self, ParseError { id, message }: ParseError) {
+    pub fn reject(&self, ParseError { id, message, code }: ParseError) {
         self.send(&AgentResponse {
             id,
-            body: ErrorResponse::invalid(message),
+            body: ErrorResponse::invalid(message, code),
         });
     }
 

@@ -1,5 +1,6 @@
 //! The requests of the agent protocol (`docs/internals/protocol.md`).
 
+use super::responses::ErrorCode;
 use crate::args::options::{DEFAULT_TTL, LockOptions, Permits, Share};
 use crate::lease::lock::{apply_policy, build_lock};
 use crate::store::Store;
@@ -257,6 +258,8 @@ pub struct ParseError {
     pub id: Option<u64>,
     /// A human-readable description.
     pub message: String,
+    /// Set if the request may be one for a newer agent.
+    pub code: Option<ErrorCode>,
 }
 
 /// Parses a line according to protocol `version`. Returns the id and the request.
@@ -269,15 +272,16 @@ pub struct ParseError {
 /// Invalid JSON, an unknown request, or a field that is missing, unknown or of the wrong type.
 pub fn parse(line: &[u8], version: u64) -> Result<(u64, AgentRequest), ParseError> {
     let mut head = RequestHead::default();
-    let result = head.read(line).and_then(|()| {
-        let id = head.id.ok_or_else(|| de::Error::missing_field("id"))?;
-        Ok((id, head.parse_body(line, version)?))
-    });
+    head.read(line).map_err(|error| head.reject(error, None))?;
 
-    result.map_err(|error| ParseError {
-        id: head.id,
-        message: error.to_string(),
-    })
+    let id = head
+        .id
+        .ok_or_else(|| head.reject(de::Error::missing_field("id"), None))?;
+    let verb = head.known_verb(version)?;
+    let request = verb
+        .parse_body(line, version)
+        .map_err(|error| head.reject(error, None))?;
+    Ok((id, request))
 }
 
 /// Returns the id of a truncated request, if `prefix` contains it.
@@ -346,46 +350,9 @@ impl AgentVerb {
             (AgentVerb::Credentials, _) => &["user", "password", "url", "wait"],
         })
     }
-}
 
-/// A string that is copied only if it has escapes.
-#[derive(Deserialize)]
-struct JsonStr<'a>(#[serde(borrow)] Cow<'a, str>);
-
-/// The fields that all requests have, as far as the line could be parsed.
-#[derive(Default)]
-struct RequestHead<'a> {
-    id: Option<u64>,
-    verb: Option<JsonStr<'a>>,
-    /// The names of the other fields.
-    fields: SmallVec<[JsonStr<'a>; 8]>,
-}
-
-impl<'a> RequestHead<'a> {
-    fn read(&mut self, line: &'a [u8]) -> serde_json::Result<()> {
-        let mut json = serde_json::Deserializer::from_slice(line);
-        json.deserialize_map(self)?;
-        json.end()
-    }
-
-    fn parse_body(&self, line: &[u8], version: u64) -> serde_json::Result<AgentRequest> {
-        let JsonStr(verb) = self
-            .verb
-            .as_ref()
-            .ok_or_else(|| de::Error::missing_field("do"))?;
-        let verb = AgentVerb::deserialize(StrDeserializer::new(verb))?;
-
-        // An ignored field could be a misspelled option, or one that only a newer agent enforces.
-        if let Some(allowed) = verb.allowed_fields(version)
-            && let Some(unknown) = self
-                .fields
-                .iter()
-                .find(|field| !allowed.contains(&&*field.0))
-        {
-            return Err(de::Error::unknown_field(&unknown.0, allowed));
-        }
-
-        Ok(match verb {
+    fn parse_body(self, line: &[u8], version: u64) -> serde_json::Result<AgentRequest> {
+        Ok(match self {
             AgentVerb::Hello => AgentRequest::Hello(serde_json::from_slice(line)?),
             AgentVerb::Acquire => AgentRequest::Acquire(serde_json::from_slice(line)?),
             AgentVerb::Check if version == 1 => {
@@ -411,6 +378,58 @@ impl<'a> RequestHead<'a> {
             AgentVerb::Credentials => AgentRequest::Credentials(serde_json::from_slice(line)?),
             AgentVerb::Resize => AgentRequest::Resize(serde_json::from_slice(line)?),
         })
+    }
+}
+
+/// A string that is copied only if it has escapes.
+#[derive(Deserialize)]
+struct JsonStr<'a>(#[serde(borrow)] Cow<'a, str>);
+
+/// The fields that all requests have, as far as the line could be parsed.
+#[derive(Default)]
+struct RequestHead<'a> {
+    id: Option<u64>,
+    verb: Option<JsonStr<'a>>,
+    /// The names of the other fields.
+    fields: SmallVec<[JsonStr<'a>; 8]>,
+}
+
+impl<'a> RequestHead<'a> {
+    fn read(&mut self, line: &'a [u8]) -> serde_json::Result<()> {
+        let mut json = serde_json::Deserializer::from_slice(line);
+        json.deserialize_map(self)?;
+        json.end()
+    }
+
+    /// Returns the verb, if this agent knows it and all fields of the request.
+    fn known_verb(&self, version: u64) -> Result<AgentVerb, ParseError> {
+        let Some(JsonStr(verb)) = &self.verb else {
+            return Err(self.reject(de::Error::missing_field("do"), None));
+        };
+        let verb = AgentVerb::deserialize(StrDeserializer::new(verb))
+            .map_err(|error| self.reject(error, Some(ErrorCode::UnknownOp)))?;
+
+        // An ignored field could be a misspelled option, or one that only a newer agent enforces.
+        if let Some(allowed) = verb.allowed_fields(version)
+            && let Some(JsonStr(unknown)) = self
+                .fields
+                .iter()
+                .find(|field| !allowed.contains(&&*field.0))
+        {
+            let field = unknown.to_string();
+            let error = de::Error::unknown_field(unknown, allowed);
+            return Err(self.reject(error, Some(ErrorCode::UnknownField { field })));
+        }
+
+        Ok(verb)
+    }
+
+    fn reject(&self, error: serde_json::Error, code: Option<ErrorCode>) -> ParseError {
+        ParseError {
+            id: self.id,
+            message: error.to_string(),
+            code,
+        }
     }
 }
 

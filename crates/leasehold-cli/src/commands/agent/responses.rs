@@ -3,7 +3,7 @@
 use super::requests::AcquireRequest;
 use super::worker::WorkerId;
 use crate::output::view::{LockView, millis};
-use leasehold::{ClaimId, Error, ErrorKind, Token};
+use leasehold::{ClaimId, Error, ErrorCause, ErrorKind, Token};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -210,6 +210,8 @@ pub enum StoreResponse {
 pub struct ErrorResponse {
     error: &'static str,
     message: String,
+    #[serde(flatten)]
+    code: Option<ErrorCode>,
     /// True if an acquire was never sent, because too many earlier ones are unanswered.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     overloaded: bool,
@@ -217,10 +219,11 @@ pub struct ErrorResponse {
 
 impl ErrorResponse {
     /// Returns the response to a line that is not a valid request.
-    pub fn invalid(message: String) -> ErrorResponse {
+    pub fn invalid(message: String, code: Option<ErrorCode>) -> ErrorResponse {
         ErrorResponse {
             error: "config",
             message,
+            code,
             overloaded: false,
         }
     }
@@ -239,7 +242,60 @@ impl From<Error> for ErrorResponse {
         ErrorResponse {
             error: kind,
             message: format!("{error:?}"),
+            code: ErrorCode::of(&error),
             overloaded: error.is_overloaded(),
+        }
+    }
+}
+
+/// The `code` of an error response, for the errors to which a client reacts in a special way.
+#[derive(Debug, Serialize)]
+#[serde(tag = "code", rename_all = "snake_case")]
+pub enum ErrorCode {
+    /// The lock's name is in use by a Redis key of another type.
+    WrongKeyType,
+    /// The store's access rules deny the request to this user.
+    NoPermission,
+    /// The store requires a login, and the URL has none.
+    PasswordMissing,
+    /// The lease is longer than the store allows.
+    TtlTooLong {
+        /// The store's limit.
+        max_ttl_ms: u64,
+    },
+    /// The request has a field that this agent does not know.
+    UnknownField {
+        /// The name of the first such field.
+        field: String,
+    },
+    /// This agent does not know the request's `do`.
+    UnknownOp,
+}
+
+impl ErrorCode {
+    /// Returns the code of an error. If several servers have failed for different causes, it is
+    /// the one that explains the error's kind.
+    fn of(error: &Error) -> Option<ErrorCode> {
+        let has = |wanted| error.all_causes().any(|cause| cause == wanted);
+        let denial = if has(ErrorCause::NoPermission) {
+            Some(ErrorCode::NoPermission)
+        } else if has(ErrorCause::PasswordMissing) {
+            Some(ErrorCode::PasswordMissing)
+        } else {
+            None
+        };
+
+        let rejection = error.all_causes().find_map(|cause| match cause {
+            ErrorCause::WrongKeyType => Some(ErrorCode::WrongKeyType),
+            ErrorCause::TtlTooLong { max_ttl } => Some(ErrorCode::TtlTooLong {
+                max_ttl_ms: millis(max_ttl),
+            }),
+            _ => None,
+        });
+
+        match error.kind() {
+            ErrorKind::Permission => denial.or(rejection),
+            _ => rejection.or(denial),
         }
     }
 }

@@ -11,7 +11,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::process::Stdio;
 
 /// A client's connection to an agent.
-struct Session {
+pub(super) struct Session {
     socket: BufReader<UnixStream>,
     unread: Vec<Value>,
     last_id: u64,
@@ -28,7 +28,7 @@ impl Session {
     }
 
     /// Starts an agent on its standard input and output.
-    fn start(place: &TestDir) -> (Session, Process) {
+    pub(super) fn start(place: &TestDir) -> (Session, Process) {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let mut command = place.leasehold(&["agent"]);
         command
@@ -38,7 +38,7 @@ impl Session {
     }
 
     /// Sends `hello` with these additional fields.
-    fn hello(&mut self, mut request: Value) {
+    pub(super) fn hello(&mut self, mut request: Value) {
         request["version"] = json!(1);
         let answer = self.request("hello", request);
         assert!(
@@ -62,7 +62,7 @@ impl Session {
             .unwrap();
     }
 
-    fn request(&mut self, verb: &str, request: Value) -> Value {
+    pub(super) fn request(&mut self, verb: &str, request: Value) -> Value {
         let id = self.send(verb, request);
         self.receive(|message| message["id"] == id)
     }

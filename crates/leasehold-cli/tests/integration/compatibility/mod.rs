@@ -9,6 +9,8 @@ mod clouds;
 mod commands;
 #[cfg(target_os = "linux")]
 mod entrypoint;
+#[cfg(feature = "_servers")]
+mod error_phrases;
 mod kinds;
 mod run;
 mod serve;
