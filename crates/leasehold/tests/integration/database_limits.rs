@@ -408,3 +408,18 @@ async fn full_pooler_is_reported_as_a_connection_limit() {
 
     assert!(error.has_cause(ErrorCause::ConnectionLimit), "{error:?}");
 }
+
+#[tokio::test]
+async fn full_server_behind_a_pooler_is_a_connection_limit() {
+    let server = PostgresServer::start_with(&["max_connections=5"]);
+    let mut sessions = Vec::new();
+    while sessions.len() < 5 {
+        // The session that checked the server's start may not have ended yet.
+        sessions.extend(PgConnection::connect(&server.url()).await);
+    }
+    let pooler = Pooler::start(&server);
+
+    let error = Client::connect(&pooler.url()).await.unwrap_err();
+
+    assert!(error.has_cause(ErrorCause::ConnectionLimit), "{error:?}");
+}

@@ -60,10 +60,21 @@ fn server_error(server: &str, error: PgError, sql: &Sql) -> Error {
     }
 
     let mut mapped = error_codes::to_error(response.code().code(), server, sql);
-    if is_from_pooler(&error, "max_client_conn") {
+    if is_pooled_connection_limit(&error) {
         mapped = mapped.with_cause(ErrorCause::ConnectionLimit);
     }
     mapped.caused_by(response)
+}
+
+/// PgBouncer uses one code for its own limit, and for the server's, whose message it passes on.
+fn is_pooled_connection_limit(error: &PgError) -> bool {
+    [
+        "max_client_conn",
+        "too many clients",
+        "too many connections",
+    ]
+    .iter()
+    .any(|text| is_from_pooler(error, text))
 }
 
 /// This error shares its code with fixed limits, but passes. Its translations keep the word `NOTIFY`.
