@@ -51,5 +51,5 @@ unreachable · 77 permission refused
 
 Examples:
   leasehold demo
-  leasehold demo --dashboard        # then open http://localhost:9464
+  leasehold demo --dashboard        # then open the printed link
   leasehold demo --url redis://localhost";

@@ -90,6 +90,45 @@ fn signal_leaves_no_process_or_file() {
 }
 
 #[test]
+fn interrupt_after_a_kill_does_not_clean_a_temporary_store() {
+    let errors = interrupt_after_a_kill(&[]);
+
+    assert!(!errors.contains("waiting for"), "{errors}");
+}
+
+#[test]
+fn interrupt_after_a_kill_explains_its_wait_for_a_users_store() {
+    let store = TestDir::new();
+    let url = format!("sqlite:{}", store.path().join("locks.db").display());
+
+    let errors = interrupt_after_a_kill(&["--url", &url]);
+
+    assert!(errors.contains("waiting for a killed buyer"), "{errors}");
+}
+
+/// Interrupts the dashboard's slow sale once a buyer was killed. Returns the demo's stderr.
+fn interrupt_after_a_kill(options: &[&str]) -> String {
+    let dir = TestDir::new();
+    let slow_sale = ["--dashboard", "--listen", "127.0.0.1:0", "--stock", "9"];
+    let mut process = dir.start_command("demo", demo(&dir, &[&slow_sale, options].concat()));
+    wait_for("the last fast sale", || {
+        let text = dir.read("demo.out");
+        text.contains("and a fence...").then_some(())
+    });
+
+    // Only the slow sale has a server beside its four buyers.
+    for count in [5, 4] {
+        wait_for("the demo's processes", || {
+            (children(process.pid()).len() == count).then_some(())
+        });
+    }
+    process.signal("INT");
+
+    assert_eq!(process.wait().code(), Some(130));
+    dir.read("demo.err")
+}
+
+#[test]
 fn unusable_store_is_reported_before_the_first_sale() {
     let dir = TestDir::new();
 

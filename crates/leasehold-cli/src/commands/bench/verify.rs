@@ -66,6 +66,7 @@ async fn sell(context: BenchContext<'_>, token_check: bool) -> Result<SaleReport
     let title = mode.to_string();
     let plan = SalePlan {
         store: context.store,
+        is_store_temporary: false,
         name: &unique_name(""),
         label: "leasehold bench",
         has_named_buyers: false,

@@ -56,12 +56,13 @@ pub fn demo(args: Demo) -> Result<Code, Fault> {
     if args.dashboard {
         dashboard::check_address(&args.listen)?;
     }
-    let (store, _directory) = choose_store(&args)?;
+    let (store, directory) = choose_store(&args)?;
 
     block_on(async {
         let signals = Signals::open().map_err(os_fault)?;
         let plan = SalePlan {
             store: &store,
+            is_store_temporary: directory.is_some(),
             name: &format!("leasehold-demo:{:.8}", random_hex()),
             label: "leasehold demo",
             has_named_buyers: false,

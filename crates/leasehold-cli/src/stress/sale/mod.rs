@@ -20,6 +20,7 @@ use super::progress::progress_bar;
 use crate::os;
 use crate::os::signals::Signals;
 use crate::output::fault::{Fault, os_fault};
+use crate::output::stderr::print_message;
 use crate::output::view::millis;
 use crate::store::Store;
 use leasehold::{Client, Instant, Mutex};
@@ -39,6 +40,8 @@ pub const DEFAULT_THINK_DELAY: Duration = Duration::from_millis(2);
 #[derive(Clone, Copy, Debug)]
 pub struct SalePlan<'a> {
     pub store: &'a Store,
+    /// True if the store is deleted when the command exits.
+    pub is_store_temporary: bool,
     /// The name of the lock.
     pub name: &'a str,
     /// The label of the buyers' clients.
@@ -63,6 +66,9 @@ pub struct SalePlan<'a> {
     /// The signals that abort the sale.
     pub signals: &'a Signals,
 }
+
+/// A longer delay before an exit gets an explanation.
+const MAX_SILENT_DELAY: Duration = Duration::from_secs(3);
 
 /// Runs one sale, and removes what it has left in the store.
 ///
@@ -91,6 +97,17 @@ pub async fn run_sale(plan: &SalePlan<'_>, mode: SaleMode) -> Result<SaleReport,
             .map_err(Fault::from),
         (result, _) => result,
     };
+
+    // An error or a signal ends the command, and a person is waiting for that.
+    if result.is_err() {
+        if plan.is_store_temporary {
+            lock.close().await;
+            return result;
+        }
+        if expiry_delay(plan.ttl, last_kill) > MAX_SILENT_DELAY {
+            print_message("waiting for a killed buyer's lease to expire; Ctrl-C exits at once");
+        }
+    }
 
     tokio::select! {
         () = clean_up(&lock, plan.ttl, last_kill) => {}
@@ -145,14 +162,19 @@ async fn clean_up(lock: &SaleLock, ttl: Duration, last_kill: Option<Instant>) {
     let limit = ttl * 3 + Duration::from_secs(5);
     match lock {
         SaleLock::Leasehold(client, lock) => {
-            if let Some(kill) = last_kill {
-                // A store may remember a dead client for this long.
-                sleep((kill + ttl * 4 / 3 + Duration::from_millis(1_200)).since(os::now())).await;
-            }
+            sleep(expiry_delay(ttl, last_kill)).await;
             let _ = timeout(limit, purge_dead_clients(client, lock)).await;
         }
         SaleLock::Textbook(lock) => drop(timeout(limit, lock.delete()).await),
         SaleLock::None => {}
+    }
+}
+
+/// Returns for how much longer a store may remember the last killed client.
+fn expiry_delay(ttl: Duration, last_kill: Option<Instant>) -> Duration {
+    match last_kill {
+        Some(kill) => (kill + ttl * 4 / 3 + Duration::from_millis(1_200)).since(os::now()),
+        None => Duration::ZERO,
     }
 }
 
