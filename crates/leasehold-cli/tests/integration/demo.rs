@@ -99,7 +99,7 @@ fn interrupt_after_a_kill_does_not_clean_a_temporary_store() {
 #[test]
 fn interrupt_after_a_kill_explains_its_wait_for_a_users_store() {
     let store = TestDir::new();
-    let url = format!("sqlite:{}", store.path().join("locks.db").display());
+    let url = format!("sqlite:{}", store.path("locks.db").display());
 
     let errors = interrupt_after_a_kill(&["--url", &url]);
 
