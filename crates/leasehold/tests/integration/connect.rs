@@ -144,6 +144,7 @@ async fn tls_handshake_timeout_suggests_plain_scheme() {
             "redis: {address} (tls) did not answer in time; if it does not use TLS, write redis://"
         )
     );
+    assert!(error.has_cause(ErrorCause::ServerTimeout));
 }
 
 #[tokio::test]
