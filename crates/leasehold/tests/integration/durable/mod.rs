@@ -24,7 +24,12 @@ fn wait_until_acknowledging(primary: &RedisServer) {
     let mut commands = redis::pipe();
     commands.set("probe", 1).del("probe");
     commands.cmd("WAIT").arg(1).arg(0);
-    commands.exec(&mut primary.connection()).unwrap();
+
+    // The first probe may be part of the replica's initial snapshot. Its `WAIT` then returns up to a
+    // second before the primary starts to stream later writes.
+    for _ in 0..2 {
+        commands.exec(&mut primary.connection()).unwrap();
+    }
 }
 
 fn lock(client: &Client, name: &str, durability: Durability) -> Mutex {
