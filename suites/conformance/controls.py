@@ -99,7 +99,6 @@ CONTROLS = [
     Control("cancellation_frees_the_member", "cancel_sends_no_release", _LEAKED),
     Control("member_is_freed_after_agent_death", "frees_the_pool", "did not free the member"),
     Control("detached_member_is_resumed", "resume_has_no_name", "has another name"),
-    Control("old_agent_grants_no_pool", "old_agent_is_invalid", "rejects gave 'invalid'"),
-    Control("old_agent_grants_no_pool", "accepts_any_grant", "without a member gave 'held'"),
-    Control("old_agent_grants_no_pool", "keeps_refused_grant", "was not released"),
+    Control("pool_grant_needs_a_member", "accepts_any_grant", "without a member gave 'held'"),
+    Control("pool_grant_needs_a_member", "keeps_refused_grant", "was not released"),
 ]

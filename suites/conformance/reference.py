@@ -280,10 +280,8 @@ class Client:
                 connection = Connection()
             except OSError as error:
                 raise Refusal("unavailable", str(error)) from error
-            # In version 1, `hello` fails while the store is down.
-            version = 1 if bug("needs_the_store") else 2
             name = {} if bug("names_no_program") else {"program": os.path.basename(__file__)}
-            hello = connection.ask("hello", {"version": version, "url": self._url, **name})
+            hello = connection.ask("hello", {"version": 2, "url": self._url, **name})
             hello.done.wait()
             if "error" in hello.answer:
                 connection.close()
@@ -322,6 +320,9 @@ class Client:
 
     def _attempt(self, fields: Message, cancelled: threading.Event) -> Hold:
         connection = self.connect()
+        if bug("needs_the_store"):
+            probe = connection.ask("inspect", {"name": fields["name"]})
+            result(probe)
         if bug("never_waits"):
             fields = fields | {"wait_ms": 0}
         if bug("lock_delay_by_default"):
@@ -337,15 +338,13 @@ class Client:
         if error := request.answer.get("error"):
             if bug("error_closes_connection"):
                 connection.close()
-            if "unknown field" in request.answer["message"] and not bug("old_agent_is_invalid"):
-                error = "unsupported"
             raise Refusal("invalid" if error == "config" else error, request.answer["message"])
         if "busy" in request.answer and not bug("never_waits"):
             raise Refusal("unavailable" if bug("busy_is_unavailable") else "busy", "")
         if "members" in fields and "member" not in request.answer and not bug("accepts_any_grant"):
             if not bug("keeps_refused_grant"):
                 connection.ask("release", {"hold": request.id})
-            raise Refusal("unsupported", "the agent is too old for pools")
+            raise Refusal("unsupported", "the grant names no member")
         return self._hold(connection, request, fields)
 
     def resume(self, fields: Message) -> Hold:

@@ -14,7 +14,6 @@ from asyncio import StreamReader, StreamWriter
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Literal
 
 from .processes import system
 from .verdicts import Message
@@ -112,8 +111,8 @@ class Tap(Relay):
         """If set, no answer promises more seconds than this. An agent may always promise less."""
         self.grants_to_lose = 0
         """So many grants are released, and reported as lost instead, as an agent may do."""
-        self.without_pools: Literal["rejects", "ignores"] | None = None
-        """If set, what the agent seems to do with the field `members`, which it does not know."""
+        self.drops_members = False
+        """If set, the agent gets each request without its field `members`."""
         self._agent = agent
         self._exchanges: list[Exchange] = []
         self._verbs: tuple[str, ...] = ()
@@ -160,7 +159,7 @@ class Tap(Relay):
         self._clients.append(writer)
 
         async def requests() -> None:
-            await self._requests(reader, writer, agent, asked)
+            await self._requests(reader, agent, asked)
             # After `cut`, never return: that would close the connection to the agent too.
             if writer not in self._clients:
                 await asyncio.Event().wait()
@@ -168,30 +167,16 @@ class Tap(Relay):
         await _both_ways(agent, requests(), self._answers(answers, writer, agent, asked))
 
     async def _requests(
-        self,
-        reader: StreamReader,
-        writer: StreamWriter,
-        agent: StreamWriter,
-        asked: dict[int, Exchange],
+        self, reader: StreamReader, agent: StreamWriter, asked: dict[int, Exchange]
     ) -> None:
         while line := await reader.readline():
             with suppress(ValueError, KeyError, TypeError):  # the agent refuses such a line
                 exchange = Exchange(json.loads(line), time.time())
                 asked[exchange.request["id"]] = exchange
                 self._exchanges.append(exchange)
-                if self.without_pools and "members" in exchange.request:
-                    self._forward_without_pools(exchange.request, writer, agent)
-                    continue
+                if self.drops_members and "members" in exchange.request:
+                    line = _line({k: v for k, v in exchange.request.items() if k != "members"})
             agent.write(line)
-
-    def _forward_without_pools(
-        self, request: Message, client: StreamWriter, agent: StreamWriter
-    ) -> None:
-        if self.without_pools == "ignores":
-            agent.write(_line({key: request[key] for key in request if key != "members"}))
-        else:
-            message = "unknown field `members`, expected one of `name`, `names`"
-            client.write(_line({"id": request["id"], "error": "config", "message": message}))
 
     async def _answers(
         self,

@@ -109,7 +109,7 @@ async def lock_outlasts_its_ttl(stage: Stage) -> None:
 
 @scenario(2, "signal", "tap")
 async def lock_is_kept_after_a_wait(stage: Stage) -> None:
-    """After a hand-off, the first deadline from an agent of 0.2.0 is only 4 to 6 s away."""
+    """The first deadline after a hand-off may be much shorter than the TTL."""
     stage.tap.most_left = 5.0
     await stage.rival.acquire(stage.name)
     hold = stage.request(signal=True)
@@ -825,13 +825,9 @@ async def detached_member_is_resumed(stage: Stage) -> None:
 
 
 @scenario(17, "mutex", "pools", "tap", "default_ttl")
-async def old_agent_grants_no_pool(stage: Stage) -> None:
-    """An agent rejects the field `members`, or ignores it and grants the lock `POOL`."""
-    stage.tap.without_pools = "rejects"
-    rejected = _request_member(stage, ["a"])
-    require(await rejected.result(), "unsupported", "a pool that the agent rejects")
-
-    stage.tap.without_pools = "ignores"
+async def pool_grant_needs_a_member(stage: Stage) -> None:
+    """A grant without `member` is that of the lock `POOL`, which protects no member."""
+    stage.tap.drops_members = True
     ignored = _request_member(stage, ["a"])
     require(await ignored.result(), "unsupported", "a grant without a member")
 

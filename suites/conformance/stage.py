@@ -108,7 +108,7 @@ class Stage:
     async def _start_rival(self) -> None:
         agent = Channel(*await system.connect(self._shared.agent))
         self._stack.push_async_callback(agent.close)
-        hello = agent.ask("hello", version=1, url=self._url)
+        hello = agent.ask("hello", version=2, url=self._url)
         if "version" not in await within(hello, "the agent did not answer"):
             raise RuntimeError(f"the agent refused the suite: {hello.result()}")
         self.rival = Rival(agent, self.capacity)
