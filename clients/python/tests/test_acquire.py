@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 import leasehold_lock
-from conftest import BUSY_TIMEOUT, KINDS, LIMIT, SHORT_TTL, MakeLock, Start, eventually
-from leasehold_lock import Busy, Locks, Lost, NotHeld, Unsupported, _flows, _protocol
+from conftest import BUSY_TIMEOUT, KINDS, LIMIT, MakeLock, Start, eventually
+from leasehold_lock import Busy, Locks, Lost, NotHeld, _flows, _protocol
 
 
 def shortest_timeout(make: MakeLock) -> float:
@@ -263,20 +263,10 @@ def test_an_async_callback_runs_in_the_loop_of_the_hold(locks: Locks, name: str)
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("version", [1, 2])
-def test_a_loss_has_its_reason(
-    locks: Locks, name: str, version: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(leasehold_lock._pool, "NEWEST_VERSION", version)
+def test_a_loss_has_its_reason(locks: Locks, name: str) -> None:
     errors: queue.SimpleQueue[Lost] = queue.SimpleQueue()
-    cases: dict[str, Any] = {
-        "revoked": {},
-        "max_hold": {"max_hold": 0.5},
-        "silence": {"ttl": SHORT_TTL, "silence": 1},
-    }
-
-    if version == 2:
-        del cases["silence"]  # it takes a TTL, and the conformance suite has it
+    # `silence` takes a TTL, and the conformance suite has it.
+    cases: dict[str, Any] = {"revoked": {}, "max_hold": {"max_hold": 0.5}}
 
     for reason, terms in cases.items():
         assert locks.lock(f"{name}:{reason}", on_lost=errors.put, **terms).acquire()
@@ -370,15 +360,6 @@ def test_min_hold_can_be_changed(locks: Locks, name: str) -> None:
         held.set_min_hold(timedelta(minutes=10))
 
     assert not locks.lock(name).acquire(blocking=False)
-
-
-def test_version_1_cannot_change_min_hold(
-    locks: Locks, name: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(leasehold_lock._pool, "NEWEST_VERSION", 1)
-
-    with locks.lock(name) as held, pytest.raises(Unsupported, match="upgrade"):
-        held.set_min_hold(0)
 
 
 def test_the_default_file_gets_one_warning(start: Start, agent: str) -> None:

@@ -11,7 +11,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -284,20 +284,45 @@ def test_a_relative_path_of_an_agent_outlives_a_change_of_the_directory(
         pass
 
 
-@pytest.mark.parametrize("delay", [0, 1], ids=["at once", "read with the grant"])
-def test_an_agent_that_is_too_old_is_an_error_that_says_what_to_do(
-    url: str, monkeypatch: pytest.MonkeyPatch, delay: float
-) -> None:
-    read = leasehold_lock._connection.Connection.read
+@contextmanager
+def granting_agent(path: Path, version: int) -> Iterator[Locks]:
+    """Return the client of a mock agent, which speaks `version` and grants every lock."""
+    fields = {"version": version, "token": "1", "claim": "c", "for_ms": 600_000}
 
-    def read_late(connection: leasehold_lock._connection.Connection) -> None:
+    def serve() -> None:
+        with suppress(OSError), listener.accept()[0] as client, client.makefile("rb") as lines:
+            for line in lines:
+                response = {"id": json.loads(line)["id"], **fields}
+                client.sendall(json.dumps(response).encode() + b"\n")
+
+    with socket.create_server(str(path), family=socket.AF_UNIX) as listener:
+        threading.Thread(target=serve, daemon=True).start()
+        with leasehold_lock.connect("memory:", agent=str(path)) as locks:
+            yield locks
+
+
+@pytest.mark.parametrize("delay", [0, 1], ids=["at once", "read with the grant"])
+def test_an_agent_of_protocol_1_is_rejected(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, delay: float
+) -> None:
+    read = Connection.read
+
+    def read_late(connection: Connection) -> None:
         time.sleep(delay)
         read(connection)
 
-    monkeypatch.setattr(leasehold_lock._connection.Connection, "read", read_late)
-    monkeypatch.setattr(leasehold_lock._protocol, "VERSION", 99)
-    with pytest.raises(NotImplementedError, match="upgrade the program"):
-        leasehold_lock.connect(url).lock("a").__enter__()
+    monkeypatch.setattr(Connection, "read", read_late)
+
+    with (
+        granting_agent(tmp_path / "agent", version=1) as locks,
+        pytest.raises(Unsupported, match="upgrade the agent"),
+    ):
+        locks.lock("a").acquire()
+
+
+def test_an_agent_of_protocol_2_is_accepted(tmp_path: Path) -> None:
+    with granting_agent(tmp_path / "agent", version=2) as locks, locks.lock("a") as held:
+        assert held.token == 1
 
 
 def test_a_request_that_an_older_agent_does_not_know_says_what_to_do(locks: Locks) -> None:
@@ -317,7 +342,7 @@ def test_locks_work_without_abstract_sockets(
     monkeypatch.setattr(leasehold_lock._os.unix.launch, "_HAS_ABSTRACT_SOCKETS", False)
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     own = leasehold_lock._agent.Agent()
-    with Locks(own, {"version": 1, "url": url}) as locks, locks.lock(name):
+    with Locks(own, {"url": url}) as locks, locks.lock(name):
         assert len(list(tmp_path.iterdir())) == 1
     give_up = time.monotonic() + LIMIT
     while list(tmp_path.iterdir()):

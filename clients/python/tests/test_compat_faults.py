@@ -17,7 +17,7 @@ from redis.exceptions import LockNotOwnedError, OutOfMemoryError
 
 import leasehold_lock
 from conftest import LIMIT, SHORT_TTL, Start, eventually
-from drop_in import STYLES, Application, Server
+from drop_in import STYLES, Application, Server, warns_once
 from leasehold_lock._protocol import encode
 from leasehold_lock.compat import _grants, _waiter
 from leasehold_lock.compat.redis import Lock, url_of
@@ -303,7 +303,7 @@ def test_a_long_awaited_lock_is_extended_after_an_outage(
         assert lock.extend(LIMIT)
 
 
-def test_an_older_agent_gets_the_long_ttl_at_once(
+def test_a_grant_is_discarded_if_its_long_ttl_is_rejected(
     app: Application, server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def with_unknown_field(fields: Any) -> str:
@@ -312,9 +312,11 @@ def test_an_older_agent_gets_the_long_ttl_at_once(
     monkeypatch.setattr(_grants, "encode", with_unknown_field)
     lock = app.lock("a", thread_local=False)
 
-    assert app.call(lock.acquire, blocking=False)
+    # The lock of redis-py takes over, and finds the key free.
+    with warns_once("upgrade it"):
+        assert app.call(lock.acquire, blocking=False)
 
-    assert lock.local.token.grant.hold.remaining() > DAY / 2
+    assert not hasattr(lock.local.token, "grant")
     app.call(lock.release)
     assert not server.admin.exists("a")
 

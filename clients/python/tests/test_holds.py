@@ -343,11 +343,7 @@ def test_a_child_that_never_uses_locks_does_not_keep_those_of_a_killed_parent(
     assert locks.lock(name).acquire(timeout=LIMIT)
 
 
-@pytest.mark.parametrize("version", [1, 2])
-def test_the_first_lock_waits_for_a_store_that_is_down(
-    tmp_path: Path, version: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(leasehold_lock._pool, "NEWEST_VERSION", version)
+def test_the_first_lock_waits_for_a_store_that_is_down(tmp_path: Path) -> None:
     with redis_server(tmp_path) as (url, server):
         pass
     with leasehold_lock.connect(url) as locks, ThreadPoolExecutor(2) as pool:

@@ -58,7 +58,7 @@ def pipes() -> Iterator[Pipes]:
 
 @pytest.fixture
 def agent(pipes: Pipes, url: str) -> Pipes:
-    assert pipes.ask(id=1, do="hello", version=1, url=url)["version"] == 1
+    assert pipes.ask(id=1, do="hello", version=2, url=url)["version"] == 2
     return pipes
 
 
@@ -96,7 +96,7 @@ def test_a_newer_client_gets_the_version_of_the_agent(pipes: Pipes, url: str) ->
     [
         {"id": 2, "do": "acquire", "name": "a", "colour": 1},
         {"id": 2, "do": "dance"},
-        {"id": 2, "do": "hello", "version": 1},
+        {"id": 2, "do": "hello", "version": 2},
         {"id": 2, "do": "acquire"},
         b'{"id":2,"do":"acquire","name":"\\ud800"}',
     ],
@@ -150,7 +150,7 @@ def test_a_terminal_blocks_again_after_an_agent_has_used_it() -> None:
 
 
 def test_an_agent_without_a_store_of_its_own_uses_that_of_its_user(pipes: Pipes, name: str) -> None:
-    assert pipes.ask(id=1, do="hello", version=1)["version"] == 1
+    assert pipes.ask(id=1, do="hello", version=2)["version"] == 2
     assert "token" in pipes.ask(id=2, do="acquire", name=name)
 
 

@@ -312,7 +312,7 @@ class Connection:
         """Handle a message for which no call waits."""
         if "lost" in message:
             if lease := self.leases.get(message["lost"]):
-                lease.lose(protocol.reason_of(message), message.get("why", ""))
+                lease.lose(message["reason"], message["why"])
                 self.changed(lease)
         elif "watch" in message:
             if (call := self.calls.get(message["watch"])) and call.events is not None:

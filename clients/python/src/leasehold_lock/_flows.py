@@ -140,7 +140,7 @@ class Acquisition:
                 yield from self._wait_while_agent_responds(call)
 
             if (response := call.response) is None:
-                yield from self._recover(hold, call)
+                self._recover(hold, call)
             elif response.get("error") == "lost":
                 # The grant was lost before the agent could report it.
                 hold.forget()
@@ -256,7 +256,7 @@ class Acquisition:
         protocol.log_warnings(response)
         return "token" in response
 
-    def _recover(self, hold: Hold, call: Call) -> Flow[None]:
+    def _recover(self, hold: Hold, call: Call) -> None:
         """Raise the error of a request without a response, unless another attempt may succeed.
 
         Without a response, `call.result()` always raises, so each such call below ends the wait.
@@ -276,9 +276,6 @@ class Acquisition:
             self._restarts = 0 if connection.version else self._restarts + 1
             if self._restarts >= _MAX_RESTARTS:
                 call.result()
-        elif isinstance(error, Unavailable):
-            # An agent of version 1 rejects `hello` while the store is down.
-            yield self._back_off(Unavailable(str(error)))
         else:
             call.result()
 

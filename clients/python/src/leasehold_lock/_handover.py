@@ -39,7 +39,7 @@ def detach(hold: Hold, ttl: Duration, inner_section: Section | None) -> Flow[str
     if not hold.is_live():
         raise hold.error()
     if not connection.greeting.get("detach"):
-        raise Unsupported("detaching a lock needs an agent of 0.3.0 or later, and no fallback")
+        raise Unsupported("a lock cannot be detached with a fallback")
 
     call = Call(connection, _DETACH_TIMEOUT)
     try:
@@ -100,14 +100,13 @@ class Resumption(Acquisition):
             if call.response is not None:
                 break
 
-            yield from self._recover(hold, call)
+            self._recover(hold, call)
             if "wait_ms" in self._request:
                 self._shorten_wait()
 
         response = call.response
-        if response.get("busy"):
-            response.pop("error", None)  # the agent adds it only for clients of 0.3.0
-        if "error" in response:
+        # `busy` decides, since the agent may send an error beside it.
+        if "error" in response and not response.get("busy"):
             error = protocol.error_of(response)
             if isinstance(error, Lost):
                 error.reason = "store"

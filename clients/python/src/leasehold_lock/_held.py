@@ -128,7 +128,7 @@ class BaseHeld:
             raise InvalidRequest(_CANNOT_FENCE.format(self.name))
 
         tokens = self.tokens or {self.name: self.token}
-        # An agent before 0.3.0 sends only the first claim, which identifies the hold just as well.
+        # Only the grant of a set has `claims`. That of a single lock has just its `claim`.
         claims = self._hold.grant_message.get("claims", {})
         return {name: Fence(tokens[name], claims.get(name, self.claim)) for name in sorted(tokens)}
 
@@ -140,8 +140,6 @@ class BaseHeld:
         return self._hold.change("downgrade", {})
 
     def _set_min_hold(self, min_hold: Duration) -> Flow[None]:
-        if self._hold.connection.version < 2:
-            raise protocol.too_old("it cannot change min_hold")
         milliseconds = round(seconds("min_hold", min_hold) * 1000)
         self._hold.min_hold = milliseconds / 1000
         self._hold.cooldown_end = protocol.now() + self._hold.min_hold

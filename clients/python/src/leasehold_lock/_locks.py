@@ -105,7 +105,6 @@ class Locks:
         if not isinstance(text, str):
             raise InvalidRequest(f"a ticket must be a string, got {type(ticket).__name__}")
 
-        # An agent of 0.3.0 rejects these fields, so their defaults are left out.
         request: Message = {"ticket": text}
         if wait_ms := fields({"timeout": timeout}).get("wait_ms", _ENDLESS_WAIT_MS):
             request["wait_ms"] = wait_ms

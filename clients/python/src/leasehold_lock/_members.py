@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from numbers import Integral
 
 from ._errors import InvalidRequest
-from ._protocol import NO_POOLS, Message, too_old
+from ._protocol import Message, too_old
 
 _MAX_MEMBERS = 4096
 """The agent's limit. Checking it here keeps a huge range from being expanded."""
@@ -47,5 +47,5 @@ def full_name(pool: str, member: str) -> str:
 def granted_name(pool: str, grant: Message) -> str:
     """Return the name of the mutex that was granted, or raise if that is no member (rule 17)."""
     if "member" not in grant:
-        raise too_old(NO_POOLS)
+        raise too_old("its grant names no member of the pool")
     return full_name(pool, grant["member"])

@@ -26,7 +26,7 @@ from ._connection import Connection
 from ._credentials import CredentialProvider, Supplier
 from ._errors import LockError, Unsupported
 from ._os import system
-from ._protocol import NEWEST_VERSION, Message, log
+from ._protocol import VERSION, Message, log
 from ._tasks import LoopConnection
 from ._threads import ThreadConnection
 
@@ -159,10 +159,7 @@ class Pool:
         name = path.parent.name if path.name == "__main__.py" else path.name
         program = "python" if name in ("", "-c", "-m") else name
 
-        if not self.agent.path and "url" not in self.hello and not os.getenv("LEASEHOLD_URL"):
-            warn_of_default_store()  # an agent of version 1 would not say so
-
-        own = {"version": NEWEST_VERSION, "pid": os.getpid(), "program": program}
+        own = {"version": VERSION, "pid": os.getpid(), "program": program}
         return {**self.hello, **self._supplier_id, **own}
 
     def give_back(self, connection: Connection) -> None:

@@ -9,14 +9,10 @@ from functools import lru_cache
 from typing import Any
 
 from . import _errors as errors
-from . import _older_agents as older_agents
 from ._os import system
 
-VERSION = 1
-"""The oldest version of the protocol that this client accepts."""
-
-NEWEST_VERSION = 2
-"""The version that it asks for."""
+VERSION = 2
+"""The version of the protocol that this client speaks."""
 
 RESPONSE_TIMEOUT = 10.0
 """How many seconds the agent may take for a response that waits for no lock."""
@@ -44,8 +40,6 @@ _KINDS: Mapping[str, type[errors.LockError]] = {
 
 _TOO_NEW = ("unknown_field", "unknown_op")
 """The codes with which an agent rejects a request of a later version."""
-
-NO_POOLS = "it is too old for pools"
 
 _quote = json.encoder.encode_basestring_ascii
 
@@ -78,12 +72,11 @@ def _name(name: object) -> str:
 
 def error_of(response: Message) -> errors.LockError:
     """Return the error that a response reports."""
-    response = older_agents.with_code(response)
     code = response.get("code")
     why = str(response.get("message", response["error"]))
 
     if response["error"] == "config" and code in _TOO_NEW:
-        return too_old(NO_POOLS if response.get("field") == "members" else why)
+        return too_old(why)
 
     error = _KINDS.get(response["error"], errors.LockError)(why)
     if code:
@@ -103,14 +96,9 @@ def error_of_hello(response: Message) -> errors.LockError | None:
     if response["version"] < VERSION:
         return errors.Unsupported(
             f"the agent speaks protocol version {response['version']}, "
-            f"and this package needs {VERSION}: upgrade the program `leasehold`"
+            f"and this package needs {VERSION}: upgrade the agent"
         )
     return None
-
-
-def reason_of(loss: Message) -> str:
-    """Return the reason of a `lost` message."""
-    return loss.get("reason") or older_agents.derive_reason(loss.get("why", ""))
 
 
 def log_warnings(response: Message) -> None:

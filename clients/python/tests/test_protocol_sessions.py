@@ -1,4 +1,4 @@
-"""What version 2 of the agent's protocol adds, and that version 1 stays as it is."""
+"""A session with the agent through outages, losses, signals and large requests."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ from conftest import LIMIT, Start, redis_server
 
 
 @contextmanager
-def session(url: str, version: int = 2, **hello: object) -> Iterator[Pipes]:
+def session(url: str, **hello: object) -> Iterator[Pipes]:
     pipes = Pipes()
     try:
-        assert pipes.ask(id=1, do="hello", version=version, url=url, **hello)["version"] == version
+        assert pipes.ask(id=1, do="hello", version=2, url=url, **hello)["version"] == 2
         yield pipes
     finally:
         pipes.close()
 
 
 @pytest.fixture
-def two(url: str) -> Iterator[Pipes]:
+def pipes(url: str) -> Iterator[Pipes]:
     with session(url) as pipes:
         yield pipes
 
@@ -78,19 +78,12 @@ def test_a_mistake_is_not_waited_for(port: int, tmp_path: Path) -> None:
             assert answer["error"] == error
 
 
-def test_hello_of_version_1_fails_while_the_store_is_down(port: int) -> None:
+@pytest.mark.parametrize("url", [None, "sqlite:"])
+def test_hello_says_if_no_store_was_named(url: str | None) -> None:
     pipes = Pipes()
-    answer = pipes.ask(id=1, do="hello", version=1, url=f"redis://127.0.0.1:{port}")
+    answer = pipes.ask(id=1, do="hello", version=2, url=url)
     pipes.close()
-    assert answer["error"] == "unavailable"
-
-
-@pytest.mark.parametrize(("version", "url"), [(2, None), (2, "sqlite:"), (1, None)])
-def test_hello_says_if_no_store_was_named(version: int, url: str | None) -> None:
-    pipes = Pipes()
-    answer = pipes.ask(id=1, do="hello", version=version, url=url)
-    pipes.close()
-    assert answer.get("default_store") == (True if (version, url) == (2, None) else None)
+    assert answer.get("default_store") == (True if url is None else None)
 
 
 REQUESTS: list[Message] = [
@@ -105,34 +98,27 @@ REQUESTS: list[Message] = [
 ]
 
 
-def test_an_unknown_field_is_an_error_since_version_2() -> None:
-    with session("memory:", 1, colour=1) as one, session("memory:", 2, colour=1) as two:
+def test_an_unknown_field_is_an_error_except_in_hello() -> None:
+    with session("memory:", colour=1) as pipes:
         for number, request in enumerate(REQUESTS, 2):
-            assert "error" not in one.ask(id=number, **request, colour=1, min_hold_ms="text")
-            refusal = two.ask(id=number, **request, colour=1)
+            refusal = pipes.ask(id=number, **request, colour=1)
             assert (refusal["id"], refusal["error"]) == (number, "config")
-            assert "colour" in refusal["message"]
-            assert "error" not in two.ask(id=number, **request)
+            assert (refusal["code"], refusal["field"]) == ("unknown_field", "colour")
+            assert "error" not in pipes.ask(id=number, **request)
 
 
-def test_version_1_refuses_the_new_options_of_acquire() -> None:
-    with session("memory:", 1) as one:
-        assert one.ask(id=2, do="acquire", name="a", label="b")["error"] == "config"
-        assert one.ask(id=3, do="acquire", names=["a"], shared=True)["error"] == "config"
-
-
-def test_check_sets_and_cancels_the_minimum_hold(two: Pipes, name: str) -> None:
-    two.ask(id=2, do="acquire", name=name, min_hold_ms=600_000)
-    assert two.ask(id=3, do="check", hold=2, min_hold_ms=0)["for_ms"] > 0
-    two.ask(id=4, do="release", hold=2)
-    assert "token" in two.ask(id=5, do="acquire", name=name, wait_ms=0)
+def test_check_sets_and_cancels_the_minimum_hold(pipes: Pipes, name: str) -> None:
+    pipes.ask(id=2, do="acquire", name=name, min_hold_ms=600_000)
+    assert pipes.ask(id=3, do="check", hold=2, min_hold_ms=0)["for_ms"] > 0
+    pipes.ask(id=4, do="release", hold=2)
+    assert "token" in pipes.ask(id=5, do="acquire", name=name, wait_ms=0)
 
     # A waiter of the same client is not handed the lock either.
-    two.send({"id": 6, "do": "acquire", "name": name})
-    assert two.ask(id=7, do="check", hold=5, min_hold_ms=10**10)["error"] == "config"
-    assert two.ask(id=8, do="check", hold=5, min_hold_ms=600_000)["for_ms"] > 0
-    assert two.ask(id=9, do="release", hold=5)["id"] == 9
-    (holder,) = two.ask(id=10, do="inspect", name=name)["lock"]["holders"]
+    pipes.send({"id": 6, "do": "acquire", "name": name})
+    assert pipes.ask(id=7, do="check", hold=5, min_hold_ms=10**10)["error"] == "config"
+    assert pipes.ask(id=8, do="check", hold=5, min_hold_ms=600_000)["for_ms"] > 0
+    assert pipes.ask(id=9, do="release", hold=5)["id"] == 9
+    (holder,) = pipes.ask(id=10, do="inspect", name=name)["lock"]["holders"]
     assert holder["state"] == "cooldown"
     assert 500_000 < holder["lease_left_ms"] <= 600_000
 
@@ -147,27 +133,27 @@ def test_each_acquire_has_its_own_label() -> None:
 
 
 def test_several_read_write_locks_are_acquired_and_downgraded_at_once(
-    two: Pipes, name: str
+    pipes: Pipes, name: str
 ) -> None:
     names = [f"{name}:b", f"{name}:a"]
-    grant = two.ask(id=2, do="acquire", names=names, shared=False)
+    grant = pipes.ask(id=2, do="acquire", names=names, shared=False)
     assert (sorted(grant["tokens"]), grant["token"]) == (sorted(names), grant["tokens"][names[0]])
-    assert two.ask(id=3, do="acquire", names=names, shared=True, wait_ms=0)["busy"]
-    assert two.ask(id=4, do="downgrade", hold=2)["for_ms"] > 0
-    assert "tokens" in two.ask(id=5, do="acquire", names=names, shared=True, wait_ms=0)
-    assert two.ask(id=6, do="acquire", name=names[0], shared=False, wait_ms=0)["busy"]
+    assert pipes.ask(id=3, do="acquire", names=names, shared=True, wait_ms=0)["busy"]
+    assert pipes.ask(id=4, do="downgrade", hold=2)["for_ms"] > 0
+    assert "tokens" in pipes.ask(id=5, do="acquire", names=names, shared=True, wait_ms=0)
+    assert pipes.ask(id=6, do="acquire", name=names[0], shared=False, wait_ms=0)["busy"]
 
 
-def test_a_loss_has_a_reason_that_precedes_the_zero_and_is_final(two: Pipes, name: str) -> None:
-    two.ask(id=2, do="acquire", name=name)
-    notice = two.ask(id=3, do="check", hold=2, max_hold_ms=0)
+def test_a_loss_has_a_reason_that_precedes_the_zero_and_is_final(pipes: Pipes, name: str) -> None:
+    pipes.ask(id=2, do="acquire", name=name)
+    notice = pipes.ask(id=3, do="check", hold=2, max_hold_ms=0)
     assert (notice["lost"], notice["reason"]) == (2, "max_hold")
-    assert two.read() == {"id": 3, "for_ms": 0}
-    assert two.ask(id=4, do="check", hold=2, max_hold_ms=9000) == {"id": 4, "for_ms": 0}
-    two.ask(id=5, do="release", hold=2)
+    assert pipes.read() == {"id": 3, "for_ms": 0}
+    assert pipes.ask(id=4, do="check", hold=2, max_hold_ms=9000) == {"id": 4, "for_ms": 0}
+    pipes.ask(id=5, do="release", hold=2)
 
-    two.ask(id=6, do="acquire", name=name)
-    messages = [two.ask(id=7, do="revoke", name=name), two.read()]
+    pipes.ask(id=6, do="acquire", name=name)
+    messages = [pipes.ask(id=7, do="revoke", name=name), pipes.read()]
     assert [message["reason"] for message in messages if "lost" in message] == ["revoked"]
 
 
@@ -205,9 +191,8 @@ def test_too_many_names_are_refused_without_the_store(port: int) -> None:
         assert (refusal["error"], "10000" in refusal["message"]) == ("config", True)
 
 
-@pytest.mark.parametrize("version", [1, 2])
-def test_a_line_that_is_too_long_gets_one_error_and_harms_no_hold(version: int) -> None:
-    with session("memory:", version) as agent:
+def test_a_line_that_is_too_long_gets_one_error_and_harms_no_hold() -> None:
+    with session("memory:") as agent:
         agent.ask(id=2, do="acquire", name="a")
         refusal = agent.ask(id=3, do="acquire", name="x" * (3 << 20))
         assert (refusal["id"], "1 MiB" in refusal["message"]) == (3, True)
@@ -234,7 +219,7 @@ RAW_CLIENT = """
 
 
 def test_an_agent_on_pipes_survives_signals_to_its_clients_group(
-    start: Start, two: Pipes, name: str
+    start: Start, pipes: Pipes, name: str
 ) -> None:
     code = """
     for number in (signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
@@ -245,18 +230,18 @@ def test_an_agent_on_pipes_survives_signals_to_its_clients_group(
     """
     start(RAW_CLIENT + code, NAME=name).says("True")
 
-    assert "token" in two.ask(id=2, do="acquire", name=name, wait_ms=int(LIMIT * 900))
+    assert "token" in pipes.ask(id=2, do="acquire", name=name, wait_ms=int(LIMIT * 900))
 
 
-def test_an_agent_ignores_the_signals_of_thread_dumps_and_reloads(two: Pipes, name: str) -> None:
-    two.ask(id=2, do="acquire", name=name)
+def test_an_agent_ignores_the_signals_of_thread_dumps_and_reloads(pipes: Pipes, name: str) -> None:
+    pipes.ask(id=2, do="acquire", name=name)
     for number in (signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
-        os.kill(two.process.pid, number)
-    assert two.ask(id=3, do="release", hold=2)["for_ms"] > 0
+        os.kill(pipes.process.pid, number)
+    assert pipes.ask(id=3, do="release", hold=2)["for_ms"] > 0
 
 
 def test_a_forked_child_does_not_keep_the_lock_of_a_killed_client(
-    start: Start, agent: str, two: Pipes, name: str
+    start: Start, agent: str, pipes: Pipes, name: str
 ) -> None:
     code = """
     if ctypes.CDLL(None).fork():
@@ -267,14 +252,14 @@ def test_a_forked_child_does_not_keep_the_lock_of_a_killed_client(
     client.says("forked")
     client.kill()
 
-    assert "token" in two.ask(id=2, do="acquire", name=name, wait_ms=int(LIMIT * 900))
+    assert "token" in pipes.ask(id=2, do="acquire", name=name, wait_ms=int(LIMIT * 900))
 
 
-def test_the_documented_shapes_have_every_field(two: Pipes, name: str) -> None:
+def test_the_documented_shapes_have_every_field(pipes: Pipes, name: str) -> None:
     page = (Path(__file__).parents[3] / "docs/internals/protocol.md").read_text()
     answers = [
-        two.ask(id=2, do="acquire", names=[name]),
-        lock := two.ask(id=3, do="inspect", name=name)["lock"],
+        pipes.ask(id=2, do="acquire", names=[name]),
+        lock := pipes.ask(id=3, do="inspect", name=name)["lock"],
         lock["holders"][0],
     ]
     missing = [field for answer in answers for field in answer if f"`{field}`" not in page]

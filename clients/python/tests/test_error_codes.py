@@ -1,4 +1,4 @@
-"""The code of an agent's error decides what happens, and its text only if it has no code."""
+"""The code of an agent's error decides what happens, whatever its text says."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import redis
 from conftest import LIMIT
 from drop_in import Server, warns_once
 from leasehold_lock import InvalidRequest, Unsupported, _protocol
-from leasehold_lock._protocol import Message, error_of, reason_of
+from leasehold_lock._protocol import Message, error_of
 from leasehold_lock.compat.redis import Lock
 
 
@@ -24,28 +24,22 @@ def server(tmp_path: Path) -> Iterator[Server]:
         yield server
 
 
-def reword_errors(monkeypatch: pytest.MonkeyPatch, fields: Message) -> threading.Event:
-    """Replace all but the kind in the agent's errors. Return an event that the first one sets."""
+def reword_errors(monkeypatch: pytest.MonkeyPatch) -> threading.Event:
+    """Replace the text of the agent's errors. Return an event that the first one sets."""
     has_failed = threading.Event()
 
     def error_of_reworded(response: Message) -> Exception:
         has_failed.set()
-        return error_of({"error": response["error"], **fields})
+        return error_of({**response, "message": "reworded"})
 
     monkeypatch.setattr(_protocol, "error_of", error_of_reworded)
     return has_failed
 
 
-def by_code_and_text(code: str, text: str) -> pytest.MarkDecorator:
-    cases = [{"message": "reworded", "code": code}, {"message": text}]
-    return pytest.mark.parametrize("fields", cases, ids=["code", "text"])
-
-
-@by_code_and_text("wrong_key_type", "this name is in use by a key of another kind")
 def test_a_key_of_another_type_is_waited_for(
-    server: Server, monkeypatch: pytest.MonkeyPatch, fields: Message
+    server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    has_failed = reword_errors(monkeypatch, fields)
+    has_failed = reword_errors(monkeypatch)
     server.admin.hset("a", "field", 1)
     lock = Lock(server.admin, "a", blocking_timeout=LIMIT)
 
@@ -59,11 +53,10 @@ def test_a_key_of_another_type_is_waited_for(
     lock.release()
 
 
-@by_code_and_text("no_permission", "the user has no permission for the keys")
 def test_a_missing_permission_bypasses_the_agent(
-    server: Server, monkeypatch: pytest.MonkeyPatch, fields: Message
+    server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    reword_errors(monkeypatch, fields)
+    reword_errors(monkeypatch)
     server.admin.execute_command("ACL SETUSER", "app", "on", ">secret", "~a", "+@all")
     client = redis.Redis("127.0.0.1", server.port, username="app", password="secret")
 
@@ -71,16 +64,15 @@ def test_a_missing_permission_bypasses_the_agent(
         assert Lock(client, "a").acquire(blocking=False)
 
 
-@by_code_and_text("password_missing", "the server asks for a password, and the URL has none")
 def test_a_login_without_a_password_bypasses_the_agent(
-    server: Server, monkeypatch: pytest.MonkeyPatch, fields: Message
+    server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class OwnLogin(redis.Connection):
         def connect(self) -> None:
             self.password = "secret"
             super().connect()  # type: ignore[no-untyped-call]
 
-    reword_errors(monkeypatch, fields)
+    reword_errors(monkeypatch)
     server.admin.config_set("requirepass", "secret")
     pool = redis.ConnectionPool(connection_class=OwnLogin, host="127.0.0.1", port=server.port)
 
@@ -88,23 +80,12 @@ def test_a_login_without_a_password_bypasses_the_agent(
         assert Lock(client, "a").acquire(blocking=False)
 
 
-@pytest.mark.parametrize(
-    ("fields", "why"),
-    [
-        ({"message": "reworded", "code": "unknown_field", "field": "members"}, _protocol.NO_POOLS),
-        ({"message": "reworded", "code": "unknown_field", "field": "label"}, None),
-        ({"message": "reworded", "code": "unknown_op"}, None),
-        ({"message": "unknown field `members`, expected `name`"}, _protocol.NO_POOLS),
-        ({"message": "unknown field `label`, expected `members`"}, None),
-        ({"message": "unknown variant `detach`"}, None),
-        ({"message": "several locks at once are mutexes: leave permits and shared out"}, None),
-    ],
-)
-def test_a_request_of_a_later_version_is_unsupported(fields: Message, why: str | None) -> None:
-    error = error_of({"error": "config", **fields})
+@pytest.mark.parametrize("code", ["unknown_field", "unknown_op"])
+def test_a_request_of_a_later_version_is_unsupported(code: str) -> None:
+    error = error_of({"error": "config", "message": "reworded", "code": code})
 
     assert type(error) is Unsupported
-    assert str(error).endswith(f"upgrade it ({why or fields['message']})")
+    assert str(error).endswith("upgrade it (reworded)")
 
 
 def test_an_unknown_code_keeps_the_kind_of_the_error() -> None:
@@ -123,9 +104,3 @@ def test_a_copy_of_an_error_keeps_its_code(kind: str, code: str) -> None:
 
     for other in (copy.copy(error), pickle.loads(pickle.dumps(error))):
         assert (type(other), other.args, other._code) == (type(error), ("reworded",), code)
-
-
-def test_the_text_of_a_loss_counts_only_without_a_reason() -> None:
-    assert reason_of({"why": "it was revoked", "reason": "store"}) == "store"
-    assert reason_of({"why": "it was revoked"}) == "revoked"
-    assert reason_of({"why": "reworded"}) == "other"
