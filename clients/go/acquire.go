@@ -185,18 +185,6 @@ func (a *acquisition) prepareRetry(ctx context.Context, conn *connection, sent t
 		}
 	}
 
-	if reply.Error == "config" && reply.Code == codeUnknownField && reply.Field == "members" {
-		return errNoPools
-	}
-
-	// In protocol 1, an acquire has no label, so a client that shares its link goes without one.
-	isRejectedByOldAgent := reply.Error == "config" && conn.helloResponse().Version == 1
-	hasClientLabel := a.request.Label != "" && a.request.Label == a.client.label
-	if isRejectedByOldAgent && hasClientLabel {
-		a.request.Label = ""
-		return nil
-	}
-
 	// A timeout shorter than a round trip to the store looks like an outage to the agent. So try
 	// once more. With the timeout over, that attempt is non-blocking, and the agent then waits for
 	// the store's response. In an overloaded client, it would wait far beyond the timeout.

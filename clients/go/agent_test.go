@@ -36,16 +36,29 @@ func TestAgentIsNeverInTheProcessGroupOfItsClient(t *testing.T) {
 	wantEqual(t, must(syscall.Getpgid(client.OwnAgent().Pid)), client.OwnAgent().Pid)
 }
 
-func TestAgentOfProtocol1LocksButCannotDetach(t *testing.T) {
+// grantingClient returns a client whose agent speaks this version, and grants every lock.
+func grantingClient(t *testing.T, version string) *leasehold.Client {
+	return connect(t, "memory:", withScript(t, `
+		while IFS=, read -r id request; do
+			echo "$id"',"version":`+version+`,"token":"1","for_ms":600000}'
+		done`))
+}
+
+func TestAgentOfProtocol1IsRejected(t *testing.T) {
 	t.Parallel()
-	old := withScript(t, `{ read -r _; echo '{"id":1,"do":"hello","version":1,"url":"memory:"}'; cat; } | '`+testkit.Program(t)+`' "$@"`)
-	ctx, client := t.Context(), connect(t, "memory:", old, leasehold.WithClientLabel("mine"))
 
-	hold := granted(t)(client.Lock(ctx, "a"))
+	_, err := grantingClient(t, "1").Lock(t.Context(), "a")
 
-	wantError(t, errorOf(hold.Detach(ctx, time.Hour)), errors.ErrUnsupported)
-	wantError(t, errorOf(client.Resume(ctx, "ticket")), errors.ErrUnsupported)
-	wantError(t, hold.Release(), nil)
+	wantError(t, err, errors.ErrUnsupported)
+	wantText(t, err.Error(), "upgrade the agent")
+}
+
+func TestAgentOfProtocol2IsAccepted(t *testing.T) {
+	t.Parallel()
+
+	hold := granted(t)(grantingClient(t, "2").Lock(t.Context(), "a"))
+
+	wantEqual(t, hold.Token(), 1)
 }
 
 func TestShortTimeoutAlsoHoldsInAnOverloadedClient(t *testing.T) {

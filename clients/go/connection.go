@@ -97,6 +97,9 @@ func (c *connection) onHello(reply *response, onDefaultStore func()) {
 	c.hello.Store(reply)
 	if reply.err != nil {
 		c.end(reply.err)
+	} else if reply.Version < protocolVersion {
+		// Such an agent silently ignores options of a hold, which would weaken its lock.
+		c.end(errorf(errors.ErrUnsupported, "the agent speaks protocol version %d, and this client needs %d: upgrade the agent", reply.Version, protocolVersion))
 	} else if reply.DefaultStore {
 		go onDefaultStore()
 	}
@@ -233,7 +236,7 @@ func (c *connection) dispatch(reply *response) {
 	case pending.deliver != nil:
 		pending.deliver(reply)
 	case hold != nil:
-		hold.lose(cmp.Or(reply.Reason, ReasonOther), reply.Why)
+		hold.lose(reply.Reason, reply.Why)
 	case watch != nil:
 		watch(reply)
 	}

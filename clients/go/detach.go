@@ -14,8 +14,6 @@ const (
 	detachTimeout = 5 * time.Second
 )
 
-var errCannotDetach = errorf(errors.ErrUnsupported, "detaching a lock needs an agent of 0.3.0 or later, and no fallback")
-
 // Detach ends the hold, but keeps the lock for at least ttl (400 ms to 24 h), even if this process
 // exits. It returns a ticket for [Client.Resume] in any process or language. The ticket contains no
 // credentials, but anyone who has it can act as the holder.
@@ -30,7 +28,7 @@ func (h *Hold) Detach(ctx context.Context, ttl time.Duration) (ticket string, er
 		return "", errorf(ErrInvalid, "invalid TTL %v for Detach: expected 400 ms to 24 h", ttl)
 	}
 	if !h.conn.helloResponse().CanDetach {
-		return "", errCannotDetach
+		return "", errorf(errors.ErrUnsupported, "a lock cannot be detached with a fallback")
 	}
 
 	err = h.whileHeld(ctx, func(context.Context) (err error) {

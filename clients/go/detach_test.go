@@ -119,8 +119,10 @@ func TestRejectedDetachKeepsTheHold(t *testing.T) {
 
 func TestDetachingIsUnsupportedWithAFallback(t *testing.T) {
 	t.Parallel()
-	ctx, client := t.Context(), connect(t, testkit.NewRedis(t).URL(), leasehold.WithFallback("local-unsafe"))
-	wantError(t, errorOf(client.Resume(ctx, "ticket")), errors.ErrUnsupported)
+	url := testkit.NewRedis(t).URL()
+	ctx, client := t.Context(), connect(t, url, leasehold.WithFallback("local-unsafe"))
+	ticket := must(granted(t)(connect(t, url).Lock(ctx, "b")).Detach(ctx, time.Hour))
+	wantError(t, errorOf(client.Resume(ctx, ticket)), errors.ErrUnsupported)
 	hold := granted(t)(client.Lock(ctx, "a"))
 
 	wantError(t, errorOf(hold.Detach(ctx, time.Hour)), errors.ErrUnsupported)

@@ -40,7 +40,7 @@ const (
 	ReasonAgent    Reason = "agent"    // The agent exited.
 	ReasonReleased Reason = "released" // The hold was used after its release.
 	ReasonStale    Reason = "stale"    // A fence rejected the hold.
-	ReasonOther    Reason = "other"    // An old agent gave no reason.
+	ReasonOther    Reason = "other"    // The agent no longer has the hold, and gave no reason.
 )
 
 // A LostError reports that a lock is no longer held. It matches [ErrLost].

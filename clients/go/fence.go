@@ -142,14 +142,14 @@ func writeStatement(database Database, name string, token uint64, claim string) 
 		return strings.Replace(mysqlWrite, "?, ?, ?", values, 1)
 	}
 
-	// Earlier releases passed the name as a parameter, which the server decodes with the client's
-	// encoding. Using that here too gives the same name, and so the same row, in all releases.
+	// The server decodes a name that is passed as a parameter with the client's encoding. Using that
+	// here too gives the same name, and so the same row, whichever way a holder fences.
 	const text = "convert_from(decode('%x', 'hex'), pg_client_encoding())"
 	values := fmt.Sprintf(text+", %d, "+text, name, token, claim)
 	return strings.Replace(postgresWrite, "$1, $2, $3", values, 1)
 }
 
-// claimOf falls back on the first claim of a set, since an agent before 0.3.0 sends no others.
+// claimOf returns the claim of a lock. Only the grant of a set has Claims.
 func (h *Hold) claimOf(name string) string {
 	return cmp.Or(h.grant.Claims[name], h.Claim())
 }

@@ -206,10 +206,6 @@ func (h *Hold) Downgrade(ctx context.Context) error {
 
 // SetMinHold replaces the value of [WithMinHold], counted from now.
 func (h *Hold) SetMinHold(ctx context.Context, span time.Duration) error {
-	if h.conn.helloResponse().Version == 1 {
-		return errorf(errors.ErrUnsupported, "the agent is too old for SetMinHold: upgrade the leasehold binary")
-	}
-
 	return h.whileHeld(ctx, func(ctx context.Context) error {
 		span = min(span, maxDuration)
 		err := h.change(ctx, setMinHoldRequest(h.id, span))

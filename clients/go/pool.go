@@ -6,8 +6,6 @@ import (
 	"slices"
 )
 
-var errNoPools = errorf(errors.ErrUnsupported, "the agent is too old for pools: upgrade the leasehold binary")
-
 // Pool is like [Client.Lock] for any one of 1 to 4,096 members, and [Hold.Member] says which.
 // Duplicates count once. A member is the mutex "name:member", to which the options apply. A second
 // call takes a second member.
@@ -28,7 +26,7 @@ func (h *Hold) Member() string { return h.grant.Member }
 func (h *Hold) nameAfterMember(grant *response) error {
 	// An agent that has ignored the members has locked the pool's name, which protects none of them.
 	if grant.Member == "" {
-		return errNoPools
+		return errorf(errors.ErrUnsupported, "the grant names no member of the pool: upgrade the agent")
 	}
 
 	h.mu.Lock()

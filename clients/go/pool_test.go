@@ -1,4 +1,4 @@
-// The conformance suite has the stale grants, the tickets, and the dead or old agents of pools.
+// The conformance suite has the stale grants, the tickets, and the dead agents of pools.
 
 package leasehold_test
 

@@ -198,7 +198,6 @@ type response struct {
 	Error        string     `json:"error"`
 	Message      string     `json:"message"`
 	Code         string     `json:"code"`
-	Field        string     `json:"field"`
 	Version      int32      `json:"version"`
 	DefaultStore bool       `json:"default_store"`
 	Lock         wireLock   `json:"lock"`
@@ -226,7 +225,7 @@ type response struct {
 	isUnsent bool
 }
 
-// codeUnknownField is the Code of an agent that does not know the Field of a request.
+// codeUnknownField is the Code of an agent that does not know a field of a request.
 const codeUnknownField = "unknown_field"
 
 var errorKinds = map[string]error{
@@ -244,9 +243,6 @@ func decode(line []byte) (*response, error) {
 	}
 	if reply.Error != "" {
 		reply.err = errorf(errorKinds[reply.Error], "%s", reply.Message)
-		if reply.Code == "" {
-			reply.deriveCode()
-		}
 	}
 	return reply, nil
 }

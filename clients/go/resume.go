@@ -52,7 +52,7 @@ func (a *acquisition) resume(ctx context.Context) (*Hold, error) {
 	}
 
 	a.began = now()
-	if wait := millis(a.timeout); wait > 0 { // an agent of 0.3.0 rejects the field
+	if wait := millis(a.timeout); wait > 0 {
 		a.request.Wait = &wait
 	}
 	body, err := a.request.encode()
@@ -68,10 +68,10 @@ func (a *acquisition) resume(ctx context.Context) (*Hold, error) {
 	sent := now()
 	hold.finishesJob.Store(a.request.KeepOnFailure)
 	reply := a.wait(ctx, conn.request(hold.id, body, sent+a.timeout+resumeTimeout))
-	// A busy response also has an error, which the agent adds for clients of 0.3.0.
+	// Busy decides, since the agent may send an error beside it.
 	if reply.err != nil && !reply.Busy {
 		a.abandon(hold)
-		return nil, resumeError(conn, reply)
+		return nil, resumeError(reply)
 	}
 
 	a.client.noteStoreResponse(reply)
@@ -96,15 +96,12 @@ func (a *acquisition) resume(ctx context.Context) (*Hold, error) {
 	return nil, &LostError{reply.Name, ReasonExpired, "it was lost before it could be used"}
 }
 
-func resumeError(conn *connection, reply *response) error {
-	hello := conn.helloResponse()
+func resumeError(reply *response) error {
 	switch {
 	case reply.Error == "lost":
 		return &LostError{"", ReasonStore, reply.Message}
-	case reply.Error != "" && hello.Version > 0 && !hello.CanDetach:
-		return errCannotDetach
 	case reply.Code == codeUnknownField:
-		return errorf(errors.ErrUnsupported, "DoResumed takes only WithTimeout and WithKeepOnFailure, which need an agent newer than 0.3.0")
+		return errorf(errors.ErrUnsupported, "DoResumed takes only WithTimeout and WithKeepOnFailure")
 	}
 	return reply.err
 }
