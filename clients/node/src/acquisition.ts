@@ -104,7 +104,7 @@ export class Acquisition {
           const isGrant = response.token !== undefined;
           // An agent that has ignored `members` has locked the pool's name, which protects no member.
           if (isGrant && this.#target.spec.members && hold.member === undefined) {
-            throw protocol.noPools();
+            throw protocol.tooOld("its grant names no member of the pool");
           }
           if (isGrant && hold.needsConfirmation && !this.#cancelled) {
             await this.#next((wake) => hold.confirm(wake));
@@ -133,7 +133,7 @@ export class Acquisition {
         }
 
         // The error `lost` stands for a grant that was lost before the agent could report it.
-        if (this.#mayBeTooShort(response, connection)) this.#isNonBlocking = true;
+        if (this.#mayBeTooShort(response)) this.#isNonBlocking = true;
         else if (response.token || response.error === "lost") this.#countStale(hold);
         else if (response.error) await this.#recover(response, connection);
         else break; // the lock was busy until the timeout
@@ -213,9 +213,9 @@ export class Acquisition {
    * non-blocking attempt follows, which gets the store's response. In an overloaded client, that
    * attempt would wait far beyond the timeout.
    */
-  #mayBeTooShort(response: Message, connection: Connection): boolean {
+  #mayBeTooShort(response: Message): boolean {
     const { timeout = Infinity } = this.#options;
-    const isOutage = response.error === "unavailable" && connection.version > 0;
+    const isOutage = response.error === "unavailable";
     const hasShortTimeout = timeout > 0 && timeout < SHORT_TIMEOUT;
     return isOutage && hasShortTimeout && !response.overloaded && !this.#isNonBlocking;
   }
@@ -230,15 +230,12 @@ export class Acquisition {
   async #recover(response: Message, connection: Connection): Promise<void> {
     const { link, settings } = this.#session;
     const isAgentGone = response.error === "exited" || response.error === "frozen";
-    // An agent of protocol version 1 rejects `hello` while the store is down.
-    const isRejected = response.error === "unavailable" && connection.version === 0;
 
     const isFirstContact = this.#until === Infinity && !link.hasSeenStore;
     const left = (isFirstContact ? this.#began + FIRST_CONTACT_TIMEOUT : this.#until) - now();
 
     // A shared agent may be restarting, but a binary that does not start will not start later.
-    const mayReturn =
-      isRejected || connection.version > 0 || (settings.socket && link.hasSeenStore);
+    const mayReturn = connection.version > 0 || (settings.socket && link.hasSeenStore);
     this.#failedStarts = mayReturn ? 0 : this.#failedStarts + 1;
     const maxFailedStarts = settings.socket ? MAX_FAILED_CONNECTS : MAX_FAILED_STARTS;
 
@@ -248,8 +245,7 @@ export class Acquisition {
     const isFirstExit = this.#failures === 1 && response.error === "exited";
     const hasTime = isFirstExit || left > 0;
 
-    const isTransient = isAgentGone || isRejected;
-    const shouldRetry = isTransient && hasTime && this.#failedStarts < maxFailedStarts;
+    const shouldRetry = isAgentGone && hasTime && this.#failedStarts < maxFailedStarts;
     if (!shouldRetry) throw errorOf(response);
 
     // During the backoff, no connection keeps the process alive, so `keepAlive` must.

@@ -45,7 +45,7 @@ export interface Subscriber {
 export class Connection implements Receiver {
   /** The protocol version, or 0 until the agent has responded to `hello`. */
   version = 0;
-  /** Identifies the agent's process. An agent before 0.3.0 does not say. */
+  /** Identifies the agent's process, on systems where the agent can. */
   instance: string | undefined;
   canDetach = false;
   /** Whether new locks must use another connection. This one closes after its last release. */
@@ -85,13 +85,18 @@ export class Connection implements Receiver {
     this.#transport = open(settings, this);
 
     this.send(protocol.helloRequest(settings.hello), (response) => {
-      if (response.error) this.#end(response);
+      const failure = protocol.failureOfHello(response);
+      if (failure) {
+        this.#end(failure);
+        return;
+      }
+
       this.version = response.version ?? 0;
       this.instance = response.instance;
       this.canDetach = response.detach ?? false;
       this.#pid = response.pid;
       warnOf(response);
-      if (settings.credentials && !response.error) void this.#supply(settings.credentials);
+      if (settings.credentials) void this.#supply(settings.credentials);
     });
   }
 

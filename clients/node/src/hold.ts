@@ -11,7 +11,7 @@
 import { onAbort } from "./abort.js";
 import { now } from "./clock.js";
 import { HEARTBEAT_INTERVAL, type Connection, type Subscriber } from "./connection.js";
-import { InvalidRequestError, LostError, type LossReason } from "./errors.js";
+import { InvalidRequestError, LostError, type LossReason, UnsupportedError } from "./errors.js";
 import { fencedValue, fenceTransaction } from "./fence.js";
 import type { Fence, FencedValue, RedisClient } from "./fence.js";
 import type { Held } from "./held.js";
@@ -19,7 +19,7 @@ import { Lease, MIN_TIME_LEFT } from "./lease.js";
 import type { Report } from "./listener.js";
 import { detachedTtl, duration, type LockOptions } from "./options.js";
 import * as protocol from "./protocol.js";
-import { cannotDetach, errorOf, nameOfSet, tooOld, warnOf } from "./protocol.js";
+import { errorOf, nameOfSet, warnOf } from "./protocol.js";
 import type { LockSpec, Message } from "./protocol.js";
 import type { Session } from "./session.js";
 import { Timer } from "./timers.js";
@@ -260,7 +260,7 @@ export class Hold implements Held, Subscriber {
     const tokens = Object.entries(this.tokens);
     if (tokens.length === 0) tokens.push([this.name, this.token]);
 
-    // An agent before 0.3.0 sends only the first claim, which identifies the hold just as well.
+    // Only the grant of a set has `claims`. That of a single lock has just its `claim`.
     return tokens.map(([name, token]) => ({
       name,
       token,
@@ -281,7 +281,6 @@ export class Hold implements Held, Subscriber {
   }
 
   async setMinHold(minHold: number): Promise<void> {
-    if (this.#connection.version < 2) throw tooOld("it cannot change minHold");
     const span = duration("minHold", minHold);
     await this.#change(protocol.setMinHoldRequest(this.#id, span));
     this.#minHoldAt = now() + span;
@@ -291,7 +290,8 @@ export class Hold implements Held, Subscriber {
     const request = protocol.detachRequest(this.#id, detachedTtl(ttl));
     const connection = this.#connection;
     this.check();
-    if (!connection.canDetach) throw cannotDetach();
+    if (!connection.canDetach)
+      throw new UnsupportedError("a lock cannot be detached with a fallback");
 
     // Replace this hold as the subscriber. From here on, a loss does not abort the signal, and only
     // supplies the reason for this call's error.

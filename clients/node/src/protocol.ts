@@ -5,14 +5,15 @@
 
 import type { WireLock } from "./claims.js";
 import * as errors from "./errors.js";
-import { deriveCause, type ErrorCause } from "./older-agents.js";
 
 /** A response or a notification. */
-export interface Message extends ErrorCause {
+export interface Message {
   id?: number;
   /** Besides the agent's own errors, `exited` and `frozen` stand for a response that never came. */
   error?: string;
   message?: string;
+  /** The cause of an error. A newer agent may send codes that this package does not know. */
+  code?: string;
   /** With `exited`: this process closed the connection, and not the agent. */
   isLocal?: boolean;
   version?: number;
@@ -80,6 +81,17 @@ export function helloRequest(settings: object): string {
   return encode({ do: "hello", version: PROTOCOL_VERSION, ...settings });
 }
 
+/** Returns the error that ends a connection, given the response to its `hello`. */
+export function failureOfHello(response: Message): Message | undefined {
+  const { error, version = 0 } = response;
+  if (error) return response;
+  if (version >= PROTOCOL_VERSION) return undefined;
+
+  // Such an agent silently ignores options of a hold, which would weaken its lock.
+  const why = `the agent speaks protocol version ${version}, and this package needs ${PROTOCOL_VERSION}`;
+  return { error: "unsupported", message: `${why}: upgrade the agent` };
+}
+
 /** The agent responds when it needs the next password. Without one, it keeps the last. */
 export function credentialsRequest(credentials?: { user?: string; password: string }): string {
   return encode({ do: "credentials", wait: true, ...credentials });
@@ -109,7 +121,6 @@ export function acquireAttempt(request: string, wait: number, label: string | un
   return request + waitField + field("label", label);
 }
 
-/** Leaves out the defaults, since an agent of 0.3.0 rejects these fields. */
 export function resumeRequest(
   ticket: string,
   options: { wait: number; keepOnFailure: boolean },
@@ -231,25 +242,15 @@ const ERRORS: Partial<Record<string, typeof errors.LockError>> = {
 };
 
 export function errorOf(response: Message): errors.LockError {
-  const { error = "", message = error } = response;
-  const { code, field } = response.code ? response : deriveCause(message);
+  const { error = "", message = error, code } = response;
 
   const isTooNew = code === "unknown_field" || code === "unknown_op";
-  if (error === "config" && isTooNew) return field === "members" ? noPools() : tooOld(message);
+  if (error === "config" && isTooNew) return tooOld(message);
   return new (ERRORS[error] ?? errors.LockError)(message);
 }
 
 export function tooOld(why: string): errors.UnsupportedError {
   return new errors.UnsupportedError(`the agent is older than this package: upgrade it (${why})`);
-}
-
-export function noPools(): errors.UnsupportedError {
-  return tooOld("it is too old for pools");
-}
-
-export function cannotDetach(): errors.UnsupportedError {
-  const why = "detaching a lock needs an agent of 0.3.0 or later, and no fallback";
-  return new errors.UnsupportedError(why);
 }
 
 /** Returns the name of a set of locks, for messages. */

@@ -8,7 +8,7 @@ import { BusyError, LostError } from "./errors.js";
 import { Hold } from "./hold.js";
 import { causeOf, Report } from "./listener.js";
 import { resumeOptionsOf, text, type ResumeOptions } from "./options.js";
-import { cannotDetach, errorOf, resumeRequest, warnOf, type Message } from "./protocol.js";
+import { errorOf, resumeRequest, warnOf, type Message } from "./protocol.js";
 import type { Session } from "./session.js";
 
 /** Resolves with the result of `onGrant`, which is called in the turn of the last check of the deadline. */
@@ -44,8 +44,8 @@ export async function resume<T>(
     }
 
     if (cancelled) throw cancelled.reason;
-    // A busy response also has an error, which the agent adds for clients of 0.3.0.
-    if (response.error && !response.busy) throw failureOf(response, connection);
+    // `busy` decides, since the agent may send an error beside it.
+    if (response.error && !response.busy) throw failureOf(response);
 
     session.link.hasSeenStore = true;
     if (!response.token) {
@@ -76,8 +76,7 @@ export async function resume<T>(
   return onGrant(hold, connection);
 }
 
-function failureOf(response: Message, connection: Connection): Error {
-  if (connection.version > 0 && !connection.canDetach) return cannotDetach();
+function failureOf(response: Message): Error {
   if (response.error === "lost")
     return new LostError("", "store", response.message ?? "it was lost");
   return errorOf(response);

@@ -3,15 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { connect, InvalidRequestError, LostError, UnsupportedError } from "leasehold-lock";
-import {
-  connected,
-  fakeAgent,
-  isRunning,
-  lossOf,
-  runAlone,
-  startRedis,
-  trackedAgents,
-} from "./support.mjs";
+import { connected, isRunning, lossOf, runAlone, startRedis, trackedAgents } from "./support.mjs";
 
 const { url } = await startRedis();
 const locks = await connected(connect(url));
@@ -92,13 +84,11 @@ test("a cancelled resume runs no callback, and keeps the ticket valid", async ()
   }
 });
 
-test("with an earlier agent, detaching is unsupported and the lock stays held", async () => {
-  const unknown = { error: "config", message: "unknown variant" };
-  const known = { version: 2, token: "1", for_ms: 600_000 };
-  const agent = await fakeAgent((request) => (/detach|resume/.test(request.do) ? unknown : known));
-  const client = connect(url, { agent });
-  await assert.rejects(client.resume("ticket"), UnsupportedError);
-  const held = await client.acquire("a");
+test("with a fallback, detaching is unsupported and the lock stays held", async () => {
+  const client = connect(url, { fallback: "local-unsafe" });
+  const ticket = await (await locks.acquire("without a fallback")).detach(60_000);
+  await assert.rejects(client.resume(ticket), UnsupportedError);
+  const held = await client.acquire("with a fallback");
 
   await assert.rejects(held.detach(60_000), UnsupportedError);
 

@@ -278,23 +278,15 @@ describe("faults", { concurrency: true }, () => {
     assert.equal(result, "done");
   });
 
-  test("an agent of protocol version 1 is waited for, and its limits are named", async () => {
-    let hellos = 0;
-    const agent = await fakeAgent((request, socket) => {
-      if (request.do !== "hello") {
-        if (hellos < 5) return null;
-        if (request.label) return { error: "config", message: "unknown field `label`" };
-        return { token: "1", for_ms: 600_000 };
-      }
-      if (++hellos >= 5) return { version: 1 };
-      socket.end(`{"id":${request.id},"error":"unavailable","message":"down"}\n`);
-    });
-    const locks = connect(url, { agent });
+  test("an agent of protocol 1 is rejected, and one of protocol 2 is accepted", async () => {
+    const acquireFrom = async (version) => {
+      const agent = await fakeAgent(() => ({ version, token: "1", for_ms: 600_000 }));
+      return await connect(url, { agent }).acquire("a");
+    };
 
-    const held = await locks.acquire("a", { timeout: 300_000 });
-
-    await assert.rejects(held.setMinHold(0), { name: "UnsupportedError" });
-    await assert.rejects(locks.acquire("b", { label: "x" }), { name: "UnsupportedError" });
+    const rejection = { name: "UnsupportedError", message: /upgrade the agent/ };
+    await assert.rejects(acquireFrom(1), rejection);
+    assert.equal((await acquireFrom(2)).token, 1n);
   });
 
   test("after a pause past the deadline, the agent's confirmation restores the lock", () =>

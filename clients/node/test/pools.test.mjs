@@ -1,4 +1,4 @@
-// Pools. The conformance suite has their stale grants, tickets, and dead or old agents.
+// Pools. The conformance suite has their stale grants, tickets, and dead agents.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
