@@ -76,7 +76,6 @@ final class Acquisition {
    */
   private long impliedTtl;
 
-  private boolean usesLocalQueue;
   private boolean isNonBlockingRetry;
   private long reconnectDelay = 25 * Clock.MILLISECOND;
 
@@ -94,7 +93,6 @@ final class Acquisition {
     this.options = options;
     this.deadline = Clock.after(began, options.timeoutNanos());
     this.impliedTtl = withinLimit(options.impliedTtl());
-    this.usesLocalQueue = options.usesLocalQueue();
   }
 
   /** Continues a wait whose grant was lost while a listener blocked, as a new attempt. */
@@ -107,7 +105,6 @@ final class Acquisition {
     this.options = earlier.options;
     this.deadline = earlier.deadline;
     this.impliedTtl = earlier.impliedTtl;
-    this.usesLocalQueue = earlier.usesLocalQueue;
     this.staleGrants = earlier.staleGrants;
   }
 
@@ -319,7 +316,7 @@ final class Acquisition {
       current = hold;
 
       long sent = Clock.now();
-      String attempt = Protocol.attempt(request, impliedTtl, timeoutAt(sent), usesLocalQueue);
+      String attempt = Protocol.attempt(request, impliedTtl, timeoutAt(sent));
       hold.request(attempt, deadline, response -> onResponse(connection, hold, sent, response));
     } catch (IllegalStateException closed) {
       result.completeExceptionally(closed);
@@ -350,7 +347,9 @@ final class Acquisition {
     } else if (response.has("token") && poolSize > 0 && !response.has("member")) {
       // The agent has ignored the members, and locked the pool's own name.
       hold.cancel();
-      result.completeExceptionally(poolsUnsupported());
+      result.completeExceptionally(
+          new UnsupportedRequestException(
+              "the grant names no member of the pool: upgrade the agent"));
     } else if (response.has("token")) {
       onStoreResponse(response);
       if (poolSize > 0) {
@@ -414,11 +413,7 @@ final class Acquisition {
     long timeout = options.timeoutNanos();
     boolean isShort = timeout > 0 && timeout < SHORT_TIMEOUT;
 
-    if (!usesLocalQueue && response.rejectsField("local_queue")) {
-      retryWithLocalQueue();
-    } else if (poolSize > 0 && response.rejectsField("members")) {
-      result.completeExceptionally(poolsUnsupported());
-    } else if (error instanceof InvalidRequestException && shortenTtl(response)) {
+    if (error instanceof InvalidRequestException && shortenTtl(response)) {
       attempt();
     } else if (!(error instanceof UnavailableException)) {
       result.completeExceptionally(error);
@@ -433,23 +428,6 @@ final class Acquisition {
     } else {
       result.completeExceptionally(error);
     }
-  }
-
-  private static UnsupportedRequestException poolsUnsupported() {
-    return new UnsupportedRequestException(
-        "this agent is too old for pools, which need one newer than 0.10.0");
-  }
-
-  /** The lock excludes others just as well with the local queue. Only its order is weaker. */
-  private void retryWithLocalQueue() {
-    if (client.hasWarnedOfUnfairAgent.compareAndSet(false, true)) {
-      client.background.warn(
-          "getFairLock keeps the order between clients only with an agent newer than 0.7.0;"
-              + " upgrade the agent");
-    }
-
-    usesLocalQueue = true;
-    attempt();
   }
 
   /**

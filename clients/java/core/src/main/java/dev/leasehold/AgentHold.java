@@ -504,9 +504,6 @@ final class AgentHold implements Hold {
 
   @Override
   public void setMinHold(Duration minHold) {
-    if (connection.version() < 2) {
-      throw new UnsupportedRequestException("this agent is too old to change a minimum hold");
-    }
     long nanos = Clock.millis(LockOptions.nonNegative("minHold", minHold)) * Clock.MILLISECOND;
     check();
 

@@ -6,7 +6,6 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Executor;
-import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.locks.ReentrantLock;
 import org.jspecify.annotations.Nullable;
 
@@ -43,8 +42,6 @@ final class Client {
    * store has rejected a request that exceeds it.
    */
   volatile long maxTtl = Clock.NEVER;
-
-  final AtomicBoolean hasWarnedOfUnfairAgent = new AtomicBoolean();
 
   /** Guards {@code probe} and the opening of a connection, so that none opens after the close. */
   private final ReentrantLock lock = new ReentrantLock();

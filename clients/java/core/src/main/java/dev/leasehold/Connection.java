@@ -178,14 +178,10 @@ final class Connection {
     return greeting.number("version");
   }
 
-  /**
-   * Throws if the agent has responded to {@code hello}, and offers no {@code detach} and {@code
-   * resume}.
-   */
+  /** Throws unless the agent's response to {@code hello} offers {@code detach}. */
   void requireDetach() {
-    if (version() > 0 && !Boolean.TRUE.equals(greeting.fields().get("detach"))) {
-      throw new UnsupportedRequestException(
-          "detaching a lock needs an agent of 0.3.0 or later, and no fallback");
+    if (!Boolean.TRUE.equals(greeting.fields().get("detach"))) {
+      throw new UnsupportedRequestException("a lock cannot be detached with a fallback");
     }
   }
 
@@ -307,6 +303,15 @@ final class Connection {
       return;
     }
 
+    // Such an agent silently ignores options of a hold, which would weaken its lock.
+    long version = response.number("version");
+    if (version < Protocol.VERSION) {
+      String why =
+          "the agent speaks protocol version %s, and this client needs %s: upgrade the agent";
+      end(LossReason.AGENT, Message.unsupported(why.formatted(version, Protocol.VERSION)));
+      return;
+    }
+
     greeting = response;
 
     Callable<Credentials> provider = settings.credentials();
@@ -418,7 +423,7 @@ final class Connection {
       Call call = calls.get(id);
       if (call != null) {
         outbox.acknowledge(call);
-        complete(id, call, message.isError() ? OlderAgents.withCode(message) : message);
+        complete(id, call, message);
       }
     } else if (message.has("lost")) {
       AgentHold hold = holds.get(message.number("lost"));

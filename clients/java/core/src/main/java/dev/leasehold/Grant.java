@@ -29,7 +29,7 @@ record Grant(Message response) {
   }
 
   Map<String, Fence> fences(String firstName) {
-    // An agent before 0.3.0 sends only the first claim, which identifies the hold just as well.
+    // Only the grant of a set has `claims`. That of a single lock has just its `claim`.
     String firstClaim = response.text("claim", "");
     Message claims = response.object("claims");
 

@@ -19,7 +19,7 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>A <em>member</em> is the plain mutex {@code POOL:MEMBER}, with its own tokens, and the pool's
  * options apply to it. A pool is thread-safe and not re-entrant: a second acquire takes a second
- * member. With an agent of 0.10.0 or older, an acquire throws {@link UnsupportedRequestException}.
+ * member.
  */
 public final class LockPool {
   private static final int MAX_MEMBERS = 4096;

@@ -9,12 +9,14 @@ record Message(Map<String, Object> fields) {
   /** The code of an error whose {@code max_ttl_ms} is the store's limit on a lease. */
   static final String TTL_TOO_LONG = "ttl_too_long";
 
-  /** The code of an error whose {@code field} the agent does not know. */
-  static final String UNKNOWN_FIELD = "unknown_field";
-
   /** Returns an error that stands in for a response that will not come. */
   static Message unavailable(String why) {
     return new Message(Map.of("error", "unavailable", "message", why));
+  }
+
+  /** Returns an error for an agent that lacks what the client needs. */
+  static Message unsupported(String why) {
+    return new Message(Map.of("error", "unsupported", "message", why));
   }
 
   boolean has(String key) {
@@ -57,13 +59,13 @@ record Message(Map<String, Object> fields) {
     return code.equals(text("code"));
   }
 
-  /** Returns whether the agent is too old for this field of the request. */
-  boolean rejectsField(String field) {
-    return hasCode(UNKNOWN_FIELD) && field.equals(text("field"));
-  }
-
   LeaseholdException toException() {
     String message = text("message", "the agent gave no reason");
+    if (hasCode("unknown_field") || hasCode("unknown_op")) {
+      return new UnsupportedRequestException(
+          "the agent is older than this client: upgrade it (" + message + ")");
+    }
+
     return switch (text("error", "")) {
       case "config" -> new InvalidRequestException(message);
       case "permission" -> new PermissionDeniedException(message);

@@ -16,6 +16,8 @@ import org.jspecify.annotations.Nullable;
  * left out, since an older agent rejects fields that it does not know.
  */
 final class Protocol {
+  static final int VERSION = 2;
+
   private Protocol() {}
 
   /** Returns the bytes to send, with the line break. */
@@ -27,7 +29,9 @@ final class Protocol {
 
   /** The fallback {@code "none"} turns off that of the agent. */
   static String hello(long pid, String program, @Nullable String url, @Nullable String fallback) {
-    return "\"do\":\"hello\",\"version\":2,\"pid\":"
+    return "\"do\":\"hello\",\"version\":"
+        + VERSION
+        + ",\"pid\":"
         + pid
         + text("program", program)
         + text("url", url)
@@ -62,9 +66,6 @@ final class Protocol {
     return "\"do\":\"acquire\"" + texts("names", names) + lockOptions(options);
   }
 
-  /**
-   * The members precede the options, since an older agent names the first field that it rejects.
-   */
   static String acquireAny(String pool, List<String> members, LockOptions options) {
     return "\"do\":\"acquire\""
         + text("name", pool)
@@ -73,10 +74,9 @@ final class Protocol {
   }
 
   /** Adds to an {@link #acquire} what changes between attempts. A timeout of 0 does not wait. */
-  static String attempt(String acquire, long impliedTtl, long timeout, boolean usesLocalQueue) {
+  static String attempt(String acquire, long impliedTtl, long timeout) {
     String wait = timeout == Clock.NEVER ? "" : ",\"wait_ms\":" + Clock.millis(timeout);
-    String queue = usesLocalQueue ? "" : ",\"local_queue\":false";
-    return acquire + duration("ttl_ms", impliedTtl) + wait + queue;
+    return acquire + duration("ttl_ms", impliedTtl) + wait;
   }
 
   static String resume(String ticket, ResumeOptions options) {
@@ -188,7 +188,8 @@ final class Protocol {
         + duration("min_hold_ms", options.minHoldNanos())
         + duration("lock_delay_ms", options.lockDelayNanos())
         + (options.getReplicas() > 0 ? ",\"replicas\":" + options.getReplicas() : "")
-        + flag("fsync", options.isFsync());
+        + flag("fsync", options.isFsync())
+        + (options.usesLocalQueue() ? "" : ",\"local_queue\":false");
   }
 
   private static String kind(LockOptions options) {

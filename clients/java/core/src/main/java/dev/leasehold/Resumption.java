@@ -91,7 +91,6 @@ final class Resumption {
       awaitOrCancel();
       return result.join();
     } catch (CompletionException e) {
-      connection.requireDetach(); // an older agent takes the request for a malformed one
       throw Threads.unwrap(e);
     } catch (Error e) {
       connection.abort(e); // no caller will get the hold
@@ -133,6 +132,7 @@ final class Resumption {
   }
 
   private void onResponse(Message response) {
+    // `busy` decides, since the agent may send an error beside it.
     if (response.isError() && !response.has("busy")) {
       if (!result.isDone()) {
         cancelRequest(); // a silent agent may still grant it
@@ -146,10 +146,6 @@ final class Resumption {
   }
 
   private static RuntimeException failureOf(Message response) {
-    if (response.hasCode(Message.UNKNOWN_FIELD)) {
-      return new UnsupportedRequestException(
-          "the options of withResumed need an agent newer than 0.3.0");
-    }
     return "lost".equals(response.text("error"))
         ? new LockLostException(response.text("message", ""))
         : response.toException();

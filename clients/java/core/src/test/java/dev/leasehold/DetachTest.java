@@ -113,9 +113,10 @@ class DetachTest extends Fixture {
                 .program(PROGRAM)
                 .build());
     Hold hold = locks.acquire(name);
+    String ticket = client().acquire(name).detach(HOUR);
 
     assertThatThrownBy(() -> hold.detach(HOUR)).isInstanceOf(UnsupportedRequestException.class);
-    assertThatThrownBy(() -> locks.resume("any")).isInstanceOf(UnsupportedRequestException.class);
+    assertThatThrownBy(() -> locks.resume(ticket)).isInstanceOf(UnsupportedRequestException.class);
 
     hold.check();
     hold.release();

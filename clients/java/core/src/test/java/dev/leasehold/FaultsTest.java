@@ -30,7 +30,6 @@ import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
-import org.junit.jupiter.params.provider.MethodSource;
 import org.junit.jupiter.params.provider.ValueSource;
 
 /** Faults of the agent, of threads and of the JVM. */
@@ -61,34 +60,29 @@ class FaultsTest extends Fixture {
     return Long.parseLong(Files.readString(directory.resolve("agent.pid")).strip());
   }
 
-  @Test
-  void aFairLockWorksWithAnOlderAgent() throws Exception {
-    // In version 1 of the protocol, the agent rejects `local_queue` as 0.7.0 does.
-    Leasehold locks =
-        scriptedClient(
-            """
-            { read -r hello; echo "$hello" | sed 's/"version":2/"version":1/'; cat; } | '%s' "$@"
-            """
-                .formatted(PROGRAM));
-
-    locks.getFairLock(name).lock();
-
-    assertThat(client().getLock(name).tryLock()).isFalse();
+  /** Returns a client whose agent speaks this version, and grants every lock. */
+  private Leasehold grantingClient(int version) throws Exception {
+    return scriptedClient(
+        """
+        while IFS=, read -r id request; do
+          echo "$id"',"version":%s,"token":"1","for_ms":600000}'
+        done
+        """
+            .formatted(version));
   }
 
   @Test
-  void anAgentThatRejectsMembersIsTooOldForPools() throws Exception {
-    // The agent gets a field that it does not know, and its rejection gets the real name back.
-    Leasehold locks =
-        scriptedClient(
-            """
-            sed -u 's/"members"/"strangers"/' | '%s' "$@" | sed -u 's/strangers/members/g'
-            """
-                .formatted(PROGRAM));
+  void anAgentOfProtocol1IsRejected() throws Exception {
+    Leasehold locks = grantingClient(1);
 
-    assertThatThrownBy(locks.getPool(name, 2)::acquire)
+    assertThatThrownBy(() -> locks.acquire(name))
         .isInstanceOf(UnsupportedRequestException.class)
-        .hasMessageContaining("too old for pools");
+        .hasMessageContaining("upgrade the agent");
+  }
+
+  @Test
+  void anAgentOfProtocol2IsAccepted() throws Exception {
+    assertThat(grantingClient(2).acquire(name).token()).isEqualTo(1);
   }
 
   /** Returns a client whose agent rejects each request that matches a pattern of the shell. */
@@ -111,52 +105,20 @@ class FaultsTest extends Fixture {
     return Files.readString(directory.resolve("agent.granted"));
   }
 
-  /** An agent names an unknown field as a value, or only in its text if it is older. */
-  static Stream<String> unknownField() {
-    return Stream.of(
-        "\"message\":\"reworded\",\"code\":\"unknown_field\",\"field\":\"NAME\"",
-        "\"message\":\"unknown field `NAME`, expected `name`\"");
-  }
-
   @ParameterizedTest
-  @MethodSource("unknownField")
-  void aFairLockLeavesOutAnUnknownField(String fields) throws Exception {
-    Leasehold locks = rejectingClient("*local_queue*", fields.replace("NAME", "local_queue"));
+  @ValueSource(strings = {"unknown_field", "unknown_op"})
+  void aRequestOfALaterVersionIsUnsupported(String code) throws Exception {
+    String fields = "\"message\":\"reworded\",\"code\":\"" + code + "\"";
+    Leasehold locks = rejectingClient("*acquire*", fields);
 
-    locks.getFairLock(name).lock();
-
-    assertThat(grantedRequest()).contains(name).doesNotContain("local_queue");
-  }
-
-  @ParameterizedTest
-  @MethodSource("unknownField")
-  void aPoolIsUnsupportedIfMembersAreUnknown(String fields) throws Exception {
-    Leasehold locks = rejectingClient("*members*", fields.replace("NAME", "members"));
-
-    assertThatThrownBy(locks.getPool(name, 2)::acquire)
+    assertThatThrownBy(() -> locks.acquire(name))
         .isInstanceOf(UnsupportedRequestException.class)
-        .hasMessageContaining("too old for pools");
+        .hasMessageEndingWith("upgrade it (reworded)");
   }
 
-  @ParameterizedTest
-  @MethodSource("unknownField")
-  void aResumeIsUnsupportedIfAnOptionIsUnknown(String fields) throws Exception {
-    Leasehold locks = rejectingClient("*resume*", fields.replace("NAME", "keep_on_failure"));
-    ResumeOptions options = ResumeOptions.defaults().keepOnFailure();
-
-    assertThatThrownBy(() -> locks.withResumed("ticket", options, Hold::name))
-        .isInstanceOf(UnsupportedRequestException.class)
-        .hasMessageContaining("newer than 0.3.0");
-  }
-
-  @ParameterizedTest
-  @ValueSource(
-      strings = {
-        "\"message\":\"reworded\",\"code\":\"ttl_too_long\",\"max_ttl_ms\":90500",
-        "\"message\":\"a lease of 300s is longer than 90.5s, the quarantine: set ?max_ttl=\"",
-        "\"message\":\"a lease of 300s is longer than 90500ms, the quarantine: set ?max_ttl=\""
-      })
-  void anImpliedTtlShrinksToTheLimitOfTheStore(String fields) throws Exception {
+  @Test
+  void anImpliedTtlShrinksToTheLimitOfTheStore() throws Exception {
+    String fields = "\"message\":\"reworded\",\"code\":\"ttl_too_long\",\"max_ttl_ms\":90500";
     Leasehold locks = rejectingClient("*'\"ttl_ms\":300000'*", fields);
 
     locks.acquire(name, DEFAULTS.lease(Duration.ofHours(1)));
@@ -185,7 +147,7 @@ class FaultsTest extends Fixture {
 
     assertThatThrownBy(locks.getPool(name, 2, DEFAULTS.minHold(Duration.ofHours(1)))::acquire)
         .isInstanceOf(UnsupportedRequestException.class)
-        .hasMessageContaining("too old for pools");
+        .hasMessageContaining("names no member");
 
     client().acquire(name, DEFAULTS.timeout(Duration.ofSeconds(LIMIT)));
   }

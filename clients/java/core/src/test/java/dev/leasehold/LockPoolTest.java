@@ -18,7 +18,7 @@ import java.util.stream.Stream;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 
-/** Pools. {@link FaultsTest} has those with a killed or an older agent. */
+/** Pools. {@link FaultsTest} has those with a killed or a faulty agent. */
 class LockPoolTest extends Fixture {
   private static final List<String> COLORS = List.of("red", "green");
   private static final LockOptions LIMITED = DEFAULTS.timeout(Duration.ofSeconds(LIMIT));
