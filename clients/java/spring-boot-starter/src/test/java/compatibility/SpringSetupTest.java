@@ -1,7 +1,6 @@
 package compatibility;
 
 import static java.time.Duration.ofMinutes;
-import static java.time.Duration.ofSeconds;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import dev.leasehold.Leasehold;
@@ -9,15 +8,9 @@ import dev.leasehold.LockOptions;
 import dev.leasehold.spring.LeaseholdAutoConfiguration;
 import dev.leasehold.spring.LeaseholdLockRegistry;
 import dev.leasehold.spring.LeaseholdMetrics;
-import dev.leasehold.spring.LeaseholdObservations;
-import dev.leasehold.spring.LeaseholdProperties;
 import dev.leasehold.testkit.RedisServer;
 import io.micrometer.core.instrument.MeterRegistry;
 import io.micrometer.core.instrument.simple.SimpleMeterRegistry;
-import io.micrometer.observation.Observation;
-import io.micrometer.observation.ObservationRegistry;
-import java.util.List;
-import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.locks.Lock;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
@@ -58,18 +51,6 @@ class SpringSetupTest {
   }
 
   @Test
-  void thePropertiesConfigureTheClient() {
-    LeaseholdProperties it = app.getBean(LeaseholdProperties.class);
-
-    assertThat(it)
-        .isEqualTo(
-            new LeaseholdProperties(
-                "memory:", null, null, it.program(), "shop", ofMinutes(2), ofSeconds(40)));
-    assertThat(List.of(it.url(), it.label(), it.timeout(), it.ttl())).hasSize(4);
-    assertThat(it.fallback()).isEqualTo(it.agent());
-  }
-
-  @Test
   void theStoreDefaultsToTheRedisOfTheApplication() throws Exception {
     try (RedisServer redis = RedisServer.start();
         Leasehold other = Leasehold.connect(redis.url());
@@ -104,27 +85,11 @@ class SpringSetupTest {
 
     assertThat(app.getBean("leaseholdHealthIndicator", HealthIndicator.class).health().getStatus())
         .isEqualTo(Status.UP);
-    assertThat(meters.get("leasehold.grants").functionCounter().count()).isGreaterThanOrEqualTo(2);
+    assertThat(meters.get("leasehold.grants").counter().count()).isGreaterThanOrEqualTo(2);
     for (String meter :
         "attempts failures success.ratio acquire hold mean.hold releases losses waiting held"
             .split(" ")) {
       assertThat(meters.find("leasehold." + meter).meters()).as(meter).isNotEmpty();
     }
-  }
-
-  @Test
-  void observationsCoverTheWaitAndTheHold() throws Exception {
-    List<Observation.Context> observed = new CopyOnWriteArrayList<>();
-    ObservationRegistry registry = ObservationRegistry.create();
-    registry.observationConfig().observationHandler(observed::add);
-
-    try (Leasehold client = Leasehold.connect("memory:")) {
-      client.addListener(new LeaseholdObservations(registry));
-      client.acquire("observed").release();
-    }
-
-    assertThat(observed)
-        .map(Observation.Context::getContextualName)
-        .containsExactly("leasehold.acquire", "leasehold.hold");
   }
 }

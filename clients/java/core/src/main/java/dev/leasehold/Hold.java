@@ -37,9 +37,7 @@ public interface Hold extends AutoCloseable {
    *
    * @throws InvalidRequestException for a reader, or a holder of only some permits
    */
-  default Map<String, Fence> fences() {
-    throw new UnsupportedRequestException("this hold cannot fence");
-  }
+  Map<String, Fence> fences();
 
   /**
    * Makes the connection's transaction safe from stale holders. Call it before the first read. It
@@ -133,9 +131,7 @@ public interface Hold extends AutoCloseable {
    * @throws IllegalStateException if the hold has no lease
    * @throws LockLostException if the hold was lost or released
    */
-  default void letExpireOnRelease() {
-    throw new UnsupportedRequestException("this hold cannot be left to expire on its release");
-  }
+  void letExpireOnRelease();
 
   /**
    * Ends this hold, but keeps the lock for at least {@code ttl} (400 ms to 24 hours), even if this
@@ -150,9 +146,7 @@ public interface Hold extends AutoCloseable {
    * @throws UnsupportedRequestException if the client has a fallback; the hold stays held
    * @throws UnavailableException if the store did not confirm it; the lock is then released
    */
-  default String detach(Duration ttl) {
-    throw new UnsupportedRequestException("this hold cannot be detached");
-  }
+  String detach(Duration ttl);
 
   /**
    * Releases the lock, whether or not the thread is interrupted. Later calls do nothing.

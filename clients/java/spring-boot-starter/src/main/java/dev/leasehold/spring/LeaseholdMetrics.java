@@ -5,7 +5,7 @@ import static java.util.concurrent.TimeUnit.NANOSECONDS;
 import dev.leasehold.Leasehold;
 import dev.leasehold.LockAttempt;
 import dev.leasehold.LockListener;
-import io.micrometer.core.instrument.FunctionCounter;
+import io.micrometer.core.instrument.Counter;
 import io.micrometer.core.instrument.Gauge;
 import io.micrometer.core.instrument.MeterRegistry;
 import io.micrometer.core.instrument.TimeGauge;
@@ -51,22 +51,25 @@ public final class LeaseholdMetrics implements MeterBinder {
    */
   private final CompositeMeterRegistry meters = new CompositeMeterRegistry();
 
-  private final Map<List<String>, LongAdder> counters = new ConcurrentHashMap<>();
   private final Map<String, Timer> waits = new ConcurrentHashMap<>();
   private final Timer holds =
       timer("leasehold.hold", "From the grant to the release, loss or detach");
   private final Timer releaseTimes =
       timer("leasehold.release", "From a release to its confirmation");
-  private final LongAdder attempts = counter("leasehold.attempts", "Attempts to acquire");
-  private final LongAdder grants = counter("leasehold.grants", "Attempts that were granted");
-  private final LongAdder confirmedReleases = releaseCounter("released");
-  private final LongAdder unconfirmedReleases = releaseCounter("unknown");
-  private final LongAdder detached = counter("leasehold.detached", "Holds that were detached");
-  private final LongAdder failures = new LongAdder();
+  private final Counter attempts = counter("leasehold.attempts", "Attempts to acquire");
+  private final Counter grants = counter("leasehold.grants", "Attempts that were granted");
+  private final Counter confirmedReleases = releaseCounter("released");
+  private final Counter unconfirmedReleases = releaseCounter("unknown");
+  private final Counter detached = counter("leasehold.detached", "Holds that were detached");
+
+  // These feed the gauges. A counter cannot, since some registries reset it at each export.
+  private final LongAdder grantedAttempts = new LongAdder();
+  private final LongAdder failedAttempts = new LongAdder();
   private final LongAdder waiting = new LongAdder();
   private final LongAdder held = new LongAdder();
   private final LongAdder endedHolds = new LongAdder();
   private final LongAdder heldMicros = new LongAdder();
+
   private final AtomicBoolean hasSuccessRatio = new AtomicBoolean();
 
   /** Starts to observe a client. */
@@ -125,23 +128,23 @@ public final class LeaseholdMetrics implements MeterBinder {
   }
 
   private double successRatio() {
-    double granted = grants.doubleValue();
-    return granted / (granted + failures.doubleValue());
+    double granted = grantedAttempts.doubleValue();
+    return granted / (granted + failedAttempts.doubleValue());
   }
 
   private double meanHoldNanos() {
     return heldMicros.doubleValue() * 1000 / Math.max(1, endedHolds.doubleValue());
   }
 
-  private LongAdder releaseCounter(String response) {
+  private Counter releaseCounter(String response) {
     return counter("leasehold.releases", "Holds that were released", "answer", response);
   }
 
-  private LongAdder failureCounter(String cause) {
+  private Counter failureCounter(String cause) {
     return counter("leasehold.failures", "Attempts that were not granted", "cause", cause);
   }
 
-  private LongAdder lossCounter(String reason) {
+  private Counter lossCounter(String reason) {
     String cause =
         switch (reason) {
           case "max_hold" -> "ended";
@@ -152,17 +155,8 @@ public final class LeaseholdMetrics implements MeterBinder {
     return counter("leasehold.losses", "Holds that ended without a release", "cause", cause);
   }
 
-  private LongAdder counter(String name, String description, String... tags) {
-    return counters.computeIfAbsent(
-        List.of(name, String.join("=", tags)),
-        key -> {
-          LongAdder count = new LongAdder();
-          FunctionCounter.builder(name, count, LongAdder::doubleValue)
-              .description(description)
-              .tags(tags)
-              .register(meters);
-          return count;
-        });
+  private Counter counter(String name, String description, String... tags) {
+    return Counter.builder(name).description(description).tags(tags).register(meters);
   }
 
   private Timer timer(String name, String description, String... tags) {
@@ -184,9 +178,10 @@ public final class LeaseholdMetrics implements MeterBinder {
     public void onWaitEnded(LockAttempt attempt) {
       if (attempt.hold().isPresent()) {
         grants.increment();
+        grantedAttempts.increment();
         held.increment();
       } else {
-        failures.increment();
+        failedAttempts.increment();
         failureCounter(attempt.outcome()).increment();
       }
       registerSuccessRatio();
@@ -201,7 +196,7 @@ public final class LeaseholdMetrics implements MeterBinder {
 
     @Override
     public void onHoldEnded(LockAttempt attempt) {
-      LongAdder ending =
+      Counter ending =
           switch (attempt.outcome()) {
             case "lost" -> lossCounter(attempt.lossReason());
             case "detached" -> detached;

@@ -68,8 +68,8 @@ final class SpringRedis {
   static String url(Environment environment, ListableBeanFactory beans) {
     Optional<Store> ofProperties = store(environment);
     if (ofProperties.isPresent()) {
-      // The properties win over the bean. Earlier versions of the starter lock in this server, and
-      // old and new instances must exclude each other during an upgrade.
+      // The properties win over the bean. Running instances lock in this server, so another choice
+      // would let a new instance hold a lock beside them during an upgrade.
       warnIfBeanDiffers(ofProperties.get(), environment, beans);
       LOG.info("locks are stored in " + ofProperties.get() + ", from spring.data.redis.*");
       ofProperties.get().warnings().forEach(LOG::warn);
@@ -205,7 +205,7 @@ final class SpringRedis {
 
   /**
    * Warns about settings that seem to select other locks than the URL's path does. Applying them
-   * would separate this instance from those with an earlier version of the starter.
+   * would separate this instance from the running ones, which ignore them.
    */
   private void warnOfIgnoredSettings(URI uri, String database) {
     String inDatabase = "are in database " + database + ", as the URL's path implies";

@@ -22,7 +22,7 @@ class MetricsSetupTest {
       first.acquire("a");
       second.acquire("b");
 
-      assertThat(registry.get("leasehold.grants").functionCounter().count()).isEqualTo(2);
+      assertThat(registry.get("leasehold.grants").counter().count()).isEqualTo(2);
       assertThat(registry.get("leasehold.held").gauge().value()).isEqualTo(2);
     }
   }

@@ -54,10 +54,10 @@ final class HibernateSession implements JpaSession {
     }
   }
 
-  static void watch(Object factory) {
+  private static void watch(EntityManagerFactory factory) {
     SessionFactoryImplementor hibernate;
     try {
-      hibernate = ((EntityManagerFactory) factory).unwrap(SessionFactoryImplementor.class);
+      hibernate = factory.unwrap(SessionFactoryImplementor.class);
     } catch (RuntimeException otherProviderOrScope) {
       return;
     }

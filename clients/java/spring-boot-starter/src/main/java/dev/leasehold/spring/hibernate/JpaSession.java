@@ -40,13 +40,6 @@ public interface JpaSession {
     }
   }
 
-  /** Starts to record what the sessions of this {@code EntityManagerFactory} read and write. */
-  static void watch(Object factory) {
-    if (HAS_HIBERNATE) {
-      HibernateSession.watch(factory);
-    }
-  }
-
   private static boolean isPresent(String className) {
     return ClassUtils.isPresent(className, JpaSession.class.getClassLoader());
   }
