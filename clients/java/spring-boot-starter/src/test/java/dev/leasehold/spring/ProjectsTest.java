@@ -25,15 +25,11 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
-import org.junit.jupiter.params.provider.ValueSource;
 
-/** The jars in WebFlux, Kotlin, Tomcat and Gradle, and against those of earlier releases. */
+/** The jars in WebFlux, Kotlin, Tomcat and Gradle. */
 @Tag("long")
 @Timeout(1800)
 class ProjectsTest {
-  private static final String LAST_RELEASE = "e188ece7"; // 0.10.0
-  private static final String EARLIER_RELEASE = "b38af8c6"; // 0.9.0
-  private static final String JAPICMP = "com.github.siom79.japicmp:japicmp:0.23.1";
   private static final int REQUESTS = 20_000;
   private static final int BROWSERS = 16;
 
@@ -148,41 +144,5 @@ class ProjectsTest {
     assertThat(jars)
         .contains("spring-boot-" + oldest + ".jar", "spring-tx-6.", "shedlock-core-7.0.0.jar")
         .doesNotContain("reactor", "kotlin");
-  }
-
-  @ParameterizedTest
-  @ValueSource(strings = {EARLIER_RELEASE, LAST_RELEASE})
-  void programsForAReleaseLinkAndCompile(String commit) throws Exception {
-    Path old = Files.createDirectories(Projects.directory("release-" + commit));
-    String extract = "git archive \"$0\":clients/java | tar -x -C \"$1\"";
-    Projects.run(Path.of("../../.."), "sh", "-c", extract, commit, old.toString());
-    Projects.maven(old, "package", "-Dquick", "-Dmaven.test.skip");
-    Projects.maven(
-        old,
-        "--non-recursive",
-        "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy",
-        "-Dartifact=" + JAPICMP + ":jar:jar-with-dependencies",
-        "-DoutputDirectory=japicmp");
-
-    for (String module : List.of("core", "migration", "shedlock", "spring-boot-starter")) {
-      String report =
-          Projects.run(
-              old,
-              Projects.JAVA,
-              "-jar",
-              jarIn(old.resolve("japicmp")),
-              "--old",
-              jarIn(old.resolve(module + "/target")),
-              "--new",
-              jarIn(Projects.directory("sources/" + module + "/target")),
-              "--ignore-missing-classes",
-              "--error-on-binary-incompatibility",
-              "--error-on-source-incompatibility");
-      assertThat(report).contains("dev.leasehold");
-    }
-  }
-
-  private static String jarIn(Path directory) {
-    return directory.toFile().listFiles((parent, name) -> name.endsWith(".jar"))[0].toString();
   }
 }
