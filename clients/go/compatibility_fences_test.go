@@ -1,5 +1,5 @@
 // Compatibility tests for fenced values. The program dev/compatibility fences transactions.
-// A change that breaks them breaks users' programs, so they never lose an assertion.
+// A change that breaks them breaks users' programs.
 
 package leasehold_test
 

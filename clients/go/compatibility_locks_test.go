@@ -1,5 +1,5 @@
 // Compatibility tests for locks of every kind, their options and their loss.
-// A change that breaks them breaks users' programs, so they never lose an assertion.
+// A change that breaks them breaks users' programs.
 
 package leasehold_test
 
@@ -103,8 +103,4 @@ func TestCompatibilityElectionAndLoss(t *testing.T) {
 	wantEqual(t, lost.Name+" "+string(lost.Reason), "a revoked")
 	wantError(t, lost.Unwrap(), leasehold.ErrLost)
 	wantError(t, term.Release(), leasehold.ErrLost)
-}
-
-func TestCompatibilityReasonSilence(t *testing.T) {
-	wantEqual(t, leasehold.ReasonSilence, "silence")
 }

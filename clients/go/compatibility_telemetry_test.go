@@ -1,5 +1,5 @@
 // Compatibility tests for listeners. The file of the same name in dev covers otelleasehold.
-// A change that breaks them breaks users' programs, so they never lose an assertion.
+// A change that breaks them breaks users' programs.
 
 package leasehold_test
 
@@ -12,7 +12,7 @@ import (
 	"github.com/OWNER/leasehold/clients/go/internal/testkit"
 )
 
-// A channelListener has exactly the methods that a Listener needed in version 0.3.0.
+// A channelListener has exactly the methods of the manual's listener, so a new required one fails here.
 type channelListener chan leasehold.Attempt
 
 type workKey struct{}

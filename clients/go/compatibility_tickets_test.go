@@ -1,5 +1,5 @@
 // Compatibility tests for detached locks and their tickets.
-// A change that breaks them breaks users' programs, so they never lose an assertion.
+// A change that breaks them breaks users' programs.
 
 package leasehold_test
 
@@ -29,7 +29,7 @@ func TestCompatibilityDetachAndResume(t *testing.T) {
 }
 
 func TestCompatibilityTicketIsUnderstood(t *testing.T) {
-	// Version 0.3.0 issued the ticket, for a lock that no longer exists.
+	// A job queue may keep a ticket across upgrades. The lock of this one no longer exists.
 	const ticket = "lh1.W1tbIm9yZGVyOjciLCI0Mzc3MDcxMjc3MWZmOTg4MGUyNjAwZGZkZjQ3MWE5" +
 		"YSIsMTc5ODQyMTQ3Njg0MTE4Nl1dLHsidSI6IjM5ZGQwMzU1In1d.a55a3081"
 	ctx, client, _ := twoClients(t)

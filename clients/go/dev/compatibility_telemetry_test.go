@@ -1,5 +1,5 @@
 // Compatibility tests for otelleasehold.
-// A change that breaks them breaks users' programs, so they never lose an assertion.
+// A change that breaks them breaks users' programs.
 
 package dev
 

@@ -1,5 +1,5 @@
 // Compatibility tests for fences. `orms/compatibility.mjs` has those that need a database.
-// A change that breaks them breaks users' programs, so they never lose an assertion.
+// A change that breaks them breaks users' programs.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

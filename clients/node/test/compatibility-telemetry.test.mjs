@@ -1,5 +1,5 @@
 // Compatibility tests for listeners and OpenTelemetry.
-// A change that breaks them breaks users' programs, so they never lose an assertion.
+// A change that breaks them breaks users' programs.
 
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";

@@ -1,5 +1,5 @@
 // Compatibility tests for detached locks and their tickets.
-// A change that breaks them breaks users' programs, so they never lose an assertion.
+// A change that breaks them breaks users' programs.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -8,8 +8,8 @@ import { connected, startRedis } from "./support.mjs";
 
 const HOUR = 3_600_000;
 
-/** A ticket that version 0.3.0 issued, for a lock that no longer exists. */
-const OLD_TICKET =
+/** A ticket as a job queue may keep it across upgrades, for a lock that no longer exists. */
+const STORED_TICKET =
   "lh1.W1tbIm9yZGVyOjciLCI0Mzc3MDcxMjc3MWZmOTg4MGUyNjAwZGZkZjQ3MWE5" +
   "YSIsMTc5ODQyMTQ3Njg0MTE4Nl1dLHsidSI6IjM5ZGQwMzU1In1d.a55a3081";
 
@@ -30,9 +30,9 @@ test("a detached lock is resumed, with and without a callback", async () => {
   assert.deepEqual((await locks.inspect("detached")).holders, []);
 });
 
-test("a ticket of 0.3.0 is understood", async () => {
-  await assert.rejects(locks.resume(OLD_TICKET), { name: "LostError", reason: "store" });
-  await assert.rejects(locks.resume(OLD_TICKET.slice(0, -1)), InvalidRequestError);
+test("a stored ticket is understood", async () => {
+  await assert.rejects(locks.resume(STORED_TICKET), { name: "LostError", reason: "store" });
+  await assert.rejects(locks.resume(STORED_TICKET.slice(0, -1)), InvalidRequestError);
 });
 
 test("a ticket has one worker, and outlasts a failure", async () => {

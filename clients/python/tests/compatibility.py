@@ -1,4 +1,4 @@
-"""What the files `test_compatibility_*.py` share. They use all that earlier releases offered."""
+"""What the files `test_compatibility_*.py` share. They use the names that the manual shows."""
 
 from __future__ import annotations
 

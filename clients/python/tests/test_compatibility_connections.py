@@ -1,6 +1,6 @@
 """Compatibility tests for connections, credentials and errors.
 
-A change that breaks them breaks users' programs, so they never lose an assertion.
+A change that breaks them breaks users' programs.
 """
 
 from __future__ import annotations

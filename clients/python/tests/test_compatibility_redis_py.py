@@ -1,6 +1,6 @@
 """Compatibility tests for the lock that replaces that of redis-py.
 
-A change that breaks them breaks users' programs, so they never lose an assertion.
+A change that breaks them breaks users' programs.
 """
 
 from __future__ import annotations

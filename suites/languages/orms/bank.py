@@ -83,7 +83,7 @@ class Bank:
         return {name if isinstance(name, str) else name.decode(): token for name, token in rows}
 
     def statement(self, name: str, token: int) -> SqlFence:
-        """Return the statement with parameters, which Rust, Java and older clients use."""
+        """Return the statement with parameters, which Rust and Java use."""
         fence = Fence(token, "0" * 32)
 
         if self.url.startswith("mysql"):

@@ -72,7 +72,7 @@ class Programs:
                 return [self._rust_with_libraries if is_library else self._rust, layer.name, url]
 
     def compatibility_test(self, language: str) -> list[str]:
-        """Return the command of the program that fences as earlier releases did."""
+        """Return the command of the program that fences with the names that the manual shows."""
         if language == "node":
             return ["node", str(self._node / "compatibility.mjs")]
         return [self._build_go("compatibility")]

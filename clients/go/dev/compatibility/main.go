@@ -1,5 +1,5 @@
 // A compatibility test for fenced transactions. Its arguments are the URLs of PostgreSQL and MariaDB.
-// A change that breaks it breaks users' programs, so it never loses an assertion.
+// A change that breaks it breaks users' programs.
 package main
 
 import (

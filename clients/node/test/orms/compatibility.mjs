@@ -1,5 +1,5 @@
 // A compatibility test for fenced transactions. It takes the URLs of PostgreSQL and MariaDB.
-// A change that breaks it breaks users' programs, so it never loses an assertion.
+// A change that breaks it breaks users' programs.
 
 import assert from "node:assert/strict";
 import { connect, FENCE_TABLE } from "leasehold-lock";

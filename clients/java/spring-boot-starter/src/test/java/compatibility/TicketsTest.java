@@ -12,8 +12,8 @@ import org.junit.jupiter.api.Test;
 
 /** Detached locks and their tickets. */
 class TicketsTest extends Fixture {
-  /** A ticket that version 0.3.0 issued, for a lock that no longer exists. */
-  private static final String OLD_TICKET =
+  /** A ticket as a job queue may keep it across upgrades, for a lock that no longer exists. */
+  private static final String STORED_TICKET =
       "lh1.W1tbIm9yZGVyOjciLCI0Mzc3MDcxMjc3MWZmOTg4MGUyNjAwZGZkZjQ3MWE5"
           + "YSIsMTc5ODQyMTQ3Njg0MTE4Nl1dLHsidSI6IjM5ZGQwMzU1In1d.a55a3081";
 
@@ -35,9 +35,9 @@ class TicketsTest extends Fixture {
   }
 
   @Test
-  void aTicketOfAnOldReleaseIsUnderstood() {
-    assertThatThrownBy(() -> locks.resume(OLD_TICKET)).isInstanceOf(LockLostException.class);
-    assertThatThrownBy(() -> locks.resume(OLD_TICKET + "0"))
+  void aStoredTicketIsUnderstood() {
+    assertThatThrownBy(() -> locks.resume(STORED_TICKET)).isInstanceOf(LockLostException.class);
+    assertThatThrownBy(() -> locks.resume(STORED_TICKET + "0"))
         .isInstanceOf(InvalidRequestException.class);
   }
 }

@@ -1,5 +1,5 @@
 /**
- * These tests use all that earlier releases offered, from outside the packages of the product. A
- * change that breaks them breaks users' programs, so they never lose an assertion.
+ * These tests use the names that the manual shows, from outside the packages of the product. A
+ * change that breaks them breaks users' programs.
  */
 package compatibility;
