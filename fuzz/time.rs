@@ -5,7 +5,7 @@
 #[allow(dead_code)]
 mod times;
 
-use leasehold::engines::redis::quorum::servers;
+use leasehold::engines::redis::redlock::servers;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|time: &str| {

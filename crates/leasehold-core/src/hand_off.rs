@@ -77,7 +77,7 @@ impl HandOff {
         let keep = Duration::ZERO;
         let release = (self.claim, ReleaseMode::Own { keep });
         let outcome = record.release(now, release, &mut Tokens::of_next_write());
-        record.places.clear();
+        record.queue.clear();
 
         let mut new_text = String::new();
         record.write(base, &mut new_text);
@@ -99,7 +99,7 @@ impl HandOff {
 
     fn is_live_holder(self, line: &str, base: Instant, now: Instant) -> bool {
         read_line(line, base).holds.first().is_some_and(|hold| {
-            hold.claim == self.claim && hold.state() == HoldState::Live && now < hold.lease_end
+            hold.claim == self.claim && hold.state == HoldState::Live && now < hold.lease_end
         })
     }
 
@@ -144,8 +144,8 @@ fn is_ready(claim: ClaimId, lines: &[&str], base: Instant, now: Instant) -> bool
 
 /// Returns the queue entry that a line requests, unless that is not for a plain mutex.
 fn mutex_entry_of(line: &str, base: Instant) -> Option<QueueEntry> {
-    let entry = read_line(line, base).places.pop()?;
-    (entry.original_request().is_none() && entry.permits == 1).then_some(entry)
+    let entry = read_line(line, base).queue.pop()?;
+    (entry.original_request.is_none() && entry.permits == 1).then_some(entry)
 }
 
 /// Returns the appended requests in `old_text` of the claims that have yet to join the queue of this

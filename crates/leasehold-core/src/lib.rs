@@ -21,7 +21,6 @@ extern crate std;
 
 pub mod access;
 mod claim;
-mod compat;
 pub mod hand_off;
 mod holder;
 mod lease;
@@ -52,5 +51,3 @@ pub use request::{
 pub use table::Table;
 pub use time::Instant;
 pub use token::Token;
-#[doc(hidden)]
-pub use {claim::PermitRequest as Want, holder::LossReason as LostWhy};

@@ -45,9 +45,10 @@ pub struct HoldPolicy {
     pub lock_delay: Duration,
     /// Where the lock must be stored before it counts as held; default [`Durability::Server`].
     pub durability: Durability,
-    /// The value of `max_heartbeat_interval`, under its earlier name.
-    #[doc(hidden)]
-    pub longest_beat: Duration,
+    /// A waiter repeats its request every quarter of the TTL, and at least this often. A longer
+    /// interval means fewer requests, but a dead waiter stays in the queue for longer. Default: 2 s,
+    /// or 10 s on stores that charge per request.
+    pub max_heartbeat_interval: Duration,
     /// A holder renews after a third of its lease, and at least this often. Default: no limit.
     #[doc(hidden)]
     pub longest_renewal_interval: Duration,
@@ -65,7 +66,7 @@ impl Default for HoldPolicy {
             min_hold: Duration::ZERO,
             lock_delay: Duration::ZERO,
             durability: Durability::Server,
-            longest_beat: HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL,
+            max_heartbeat_interval: HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL,
             longest_renewal_interval: Duration::MAX,
             confirms_only_grants: false,
         }
@@ -110,10 +111,10 @@ impl HoldPolicy {
 
         // The heartbeat interval of the shortest TTL.
         let min_interval = Self::MIN_TTL / 4;
-        if self.longest_beat < min_interval {
+        if self.max_heartbeat_interval < min_interval {
             return invalid(
-                "longest_beat",
-                self.longest_beat,
+                "max_heartbeat_interval",
+                self.max_heartbeat_interval,
                 min_interval,
                 Duration::MAX,
             );
@@ -140,21 +141,9 @@ impl HoldPolicy {
         Ok(())
     }
 
-    /// The maximum heartbeat interval. A waiter repeats its request every quarter of the TTL, and
-    /// at least this often. A longer interval means fewer requests, but a dead waiter stays in the
-    /// queue for longer. Default: 2 s, or 10 s on stores that charge per request.
-    pub fn max_heartbeat_interval(&self) -> Duration {
-        self.longest_beat
-    }
-
-    /// Sets [`HoldPolicy::max_heartbeat_interval`].
-    pub fn set_max_heartbeat_interval(&mut self, interval: Duration) {
-        self.longest_beat = interval;
-    }
-
     /// How often a waiter repeats its request: a quarter of the TTL, up to the maximum.
     pub fn heartbeat_interval(&self) -> Duration {
-        (self.ttl / 4).min(self.longest_beat)
+        (self.ttl / 4).min(self.max_heartbeat_interval)
     }
 
     /// How long a queue entry lives after its last request arrived: three heartbeat intervals.
@@ -226,10 +215,13 @@ mod tests {
         assert_eq!(delay.check().unwrap_err().what, "lock_delay");
 
         let zero_interval = HoldPolicy {
-            longest_beat: Duration::ZERO,
+            max_heartbeat_interval: Duration::ZERO,
             ..HoldPolicy::default()
         };
-        assert_eq!(zero_interval.check().unwrap_err().what, "longest_beat");
+        assert_eq!(
+            zero_interval.check().unwrap_err().what,
+            "max_heartbeat_interval"
+        );
     }
 
     #[test]

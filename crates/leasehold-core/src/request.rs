@@ -44,25 +44,15 @@ pub struct LeaseTerms {
     pub ttl: Duration,
     /// The cooldown after a lost hold.
     pub lock_delay: Duration,
-    /// The value that the method `entry_ttl` returns, under its earlier name.
-    pub place_life: Duration,
-    /// The value that the method `heartbeat_interval` returns, under its earlier name.
-    pub place_margin: Duration,
+    /// How long the store keeps a queue entry after this request: three heartbeat intervals, or the
+    /// TTL for a waiter that its engine has reported as next in line.
+    pub entry_ttl: Duration,
+    /// The time between a waiter's requests. It is granted only if its entry has at least this long
+    /// left: such a grant expires when the entry would have, and the waiter needs time to renew it.
+    pub heartbeat_interval: Duration,
 }
 
 impl LeaseTerms {
-    /// How long the store keeps a queue entry after this request: three heartbeat intervals, or the
-    /// TTL for a waiter that its engine has reported as next in line.
-    pub fn entry_ttl(&self) -> Duration {
-        self.place_life
-    }
-
-    /// The time between a waiter's requests. It is granted only if its entry has at least this long
-    /// left: such a grant expires when the entry would have, and the waiter needs time to renew it.
-    pub fn heartbeat_interval(&self) -> Duration {
-        self.place_margin
-    }
-
     /// How long after a queue entry was extended to the full TTL its grant needs no renewal: a
     /// twentieth of the TTL, and 250 ms at most. A hold can start with that much less than its TTL.
     pub fn max_extension_age(&self) -> Duration {

@@ -146,7 +146,7 @@ pub(crate) async fn open(
     let state = Arc::<Mutex<BugState>>::default();
     let sender = context.events.clone();
     let shared_state = Arc::clone(&state);
-    let runtime = context.runtime().clone();
+    let runtime = context.runtime.clone();
     let events = EventSender::new(move |mut event| {
         if is_late_renewal(&lock(&shared_state), &event, runtime.now()) {
             return;
@@ -255,7 +255,7 @@ impl Engine for BuggyEngine {
             }
             (Control::DeadlineFromOlderRequest, Operation::Claim(_)) => {
                 let mut state = lock(&self.state);
-                if request.terms.entry_ttl() == ttl {
+                if request.terms.entry_ttl == ttl {
                     state.extensions.insert(request.claim, request.number);
                 } else if let Some(extension) = state.extensions.remove(&request.claim) {
                     state.wrong_numbers.insert(request.claim, extension);

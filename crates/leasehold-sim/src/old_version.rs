@@ -46,7 +46,7 @@ fn lengthen(earlier_lines: &str, line: &str) -> Option<String> {
     let appended_at = Instant::from_nanos(fields[0].parse::<u64>().ok()? * 1000);
     let record = Record::read(earlier_lines, Instant::from_nanos(0), 1).ok()?;
     let claim = fields[CLAIM].parse().ok()?;
-    let entry = record.queue().iter().find(|entry| entry.claim == claim)?;
+    let entry = record.queue.iter().find(|entry| entry.claim == claim)?;
 
     let left = entry.end.since(appended_at).as_micros();
     let life = left.max(fields[LIFE].parse().ok()?).to_string();

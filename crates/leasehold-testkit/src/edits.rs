@@ -190,7 +190,7 @@ impl Random {
         let action = self.pick(&[Join, Try, Repeat, Renew, Leave, Leave]);
 
         let holders = record.holds.iter().map(|hold| hold.claim);
-        let waiters = record.queue().iter().map(|entry| entry.claim).take(2);
+        let waiters = record.queue.iter().map(|entry| entry.claim).take(2);
         let claim = if action.is_new() == self.is_rare() {
             self.pick(&holders.chain(waiters).collect::<Vec<_>>())
         } else {
@@ -209,8 +209,8 @@ impl Random {
             terms: LeaseTerms {
                 ttl: HOUR * self.pick(&[2, 5, 20]),
                 lock_delay: HOUR * self.pick(&[0, 1, 3]),
-                place_life: HOUR * self.pick(&[1, 4, 15]),
-                place_margin: HOUR * self.pick(&[0, 1]),
+                entry_ttl: HOUR * self.pick(&[1, 4, 15]),
+                heartbeat_interval: HOUR * self.pick(&[0, 1]),
             },
         }
     }

@@ -55,9 +55,9 @@ impl HandOffCase {
         released.release(now, release, &mut Tokens::after(0));
 
         // A hand-off leaves the expired entries, which readers ignore.
-        written.places.retain(|entry| now < entry.end);
+        written.queue.retain(|entry| now < entry.end);
         assert_eq!(written.holds, released.holds, "{self:#?}");
-        assert_eq!(written.places, released.places, "{self:#?}");
+        assert_eq!(written.queue, released.queue, "{self:#?}");
         assert!(written.is_idle() || written.capacity == released.capacity);
     }
 }

@@ -153,8 +153,8 @@ pub fn claim(keys: Keys, claim: ClaimId, terms: LeaseTerms, options: ClaimOption
         ceil_millis(terms.ttl).to_string(),
         ceil_millis(terms.lock_delay).to_string(),
         options.spare.to_string(),
-        ceil_micros(terms.entry_ttl()).to_string(),
-        ceil_micros(terms.heartbeat_interval()).to_string(),
+        ceil_micros(terms.entry_ttl).to_string(),
+        ceil_micros(terms.heartbeat_interval).to_string(),
     ];
 
     Call {
@@ -321,7 +321,7 @@ pub struct ClientRegistry<'a> {
     /// The minimum lifetime of the registry after a write.
     pub life: Duration,
     /// The client info, as JSON.
-    pub about: &'a str,
+    pub client_info: &'a str,
 }
 
 /// Removes and updates entries in a client's registry.
@@ -330,7 +330,7 @@ pub fn registry(
     ClientRegistry {
         client,
         life,
-        about,
+        client_info,
     }: ClientRegistry<'_>,
     removed: &[ClaimId],
     changes: &[Change],
@@ -338,7 +338,7 @@ pub fn registry(
     let mut args = vec![
         format!("{client:016x}"),
         ceil_millis(life).to_string(),
-        about.to_owned(),
+        client_info.to_owned(),
         removed.len().to_string(),
     ];
 
@@ -450,8 +450,8 @@ mod tests {
         LeaseTerms {
             ttl: Duration::from_micros(9_999_001),
             lock_delay: ms(5),
-            place_life: ms(6000),
-            place_margin: ms(2000),
+            entry_ttl: ms(6000),
+            heartbeat_interval: ms(2000),
         }
     }
 

@@ -28,7 +28,4 @@ pub use reply::{
     ClaimOutcome, LockState, LockView, Malformed, NativeOutcome, Push, Record, RegistryEntry,
     ReleaseOutcome, RenewOutcome, Reply, WaiterView, counter, next_in_line,
 };
-pub use scripts::{ALL, Script, scripts};
-
-#[doc(hidden)]
-pub use RegistryEntry as Listed;
+pub use scripts::{Script, scripts};

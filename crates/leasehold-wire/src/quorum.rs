@@ -191,7 +191,7 @@ pub fn gate_claim(
     options: ClaimOptions,
 ) -> Call {
     let terms = LeaseTerms {
-        ttl: terms.entry_ttl(),
+        ttl: terms.entry_ttl,
         lock_delay: Duration::ZERO,
         ..terms
     };

@@ -23,7 +23,7 @@ pub struct NewRecord<'a> {
     /// The queue entry to append to an existing record. If it is empty, nothing is appended.
     pub place: &'a str,
     /// How long the queue entry lives.
-    pub place_life: Duration,
+    pub entry_ttl: Duration,
 }
 
 /// Writes the record of a free lock, or appends a queue entry to an existing record. If both texts
@@ -33,7 +33,7 @@ pub fn create(keys: Keys, new: NewRecord<'_>) -> Call {
         new.text.to_owned(),
         new.place.to_owned(),
         ceil_millis(new.life).to_string(),
-        ceil_millis(new.place_life).to_string(),
+        ceil_millis(new.entry_ttl).to_string(),
         keys.queue,
         keys.channels,
     ];
@@ -64,8 +64,8 @@ pub fn edit(keys: Keys, edit: &Edit, new_life: Duration) -> Call {
         let terms = line.terms;
         let [ttl, life, margin, delay] = [
             terms.ttl,
-            terms.entry_ttl(),
-            terms.heartbeat_interval(),
+            terms.entry_ttl,
+            terms.heartbeat_interval,
             terms.lock_delay,
         ]
         .map(ceil_micros);

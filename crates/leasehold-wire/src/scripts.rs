@@ -122,30 +122,29 @@ pub(crate) static PROBE_PUBLISH: Script = script!("probe_publish");
 
 /// Returns all scripts, for preloading.
 pub fn scripts() -> impl Iterator<Item = &'static Script> {
-    ALL.into_iter()
-        .chain([&RELEASE_BATCH, &RENEW_BATCH, &RECORD_EDIT])
+    [
+        &CLAIM,
+        &RELEASE,
+        &RENEW,
+        &RAISE,
+        &INSPECT,
+        &REGISTRY,
+        &DETACH,
+        &FORGET,
+        &RECORD_CREATE,
+        &RECORD_SWAP,
+        &QUORUM_VOTE,
+        &QUORUM_RELEASE,
+        &QUORUM_RENEW,
+        &QUORUM_JOIN,
+        &PROBE_SHARD,
+        &PROBE_PUBLISH,
+        &RELEASE_BATCH,
+        &RENEW_BATCH,
+        &RECORD_EDIT,
+    ]
+    .into_iter()
 }
-
-/// The scripts of version 0.3.0. The length is part of this public type and cannot change, so newer
-/// scripts are only in [`scripts`].
-pub static ALL: [&Script; 16] = [
-    &CLAIM,
-    &RELEASE,
-    &RENEW,
-    &RAISE,
-    &INSPECT,
-    &REGISTRY,
-    &DETACH,
-    &FORGET,
-    &RECORD_CREATE,
-    &RECORD_SWAP,
-    &QUORUM_VOTE,
-    &QUORUM_RELEASE,
-    &QUORUM_RENEW,
-    &QUORUM_JOIN,
-    &PROBE_SHARD,
-    &PROBE_PUBLISH,
-];
 
 #[cfg(test)]
 mod tests {

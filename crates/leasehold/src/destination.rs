@@ -17,7 +17,7 @@ pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error>
             redis::destination(url)
         }
         Some(Scheme::Redlock) => {
-            let servers = redis::quorum::servers(url)?;
+            let servers = redis::redlock::servers(url)?;
             let destinations = servers.iter().map(|server| redis::destination(server));
             Ok(destinations.collect::<Result<Vec<_>, _>>()?.join(", "))
         }
@@ -379,9 +379,9 @@ mod tests {
         let client_info = ClientInfo::this_process(None);
         let events = EventSender::new(|_| {});
         let context = Context {
-            world: runtime,
+            runtime,
             client: 1,
-            about: client_info,
+            client_info,
             events,
         };
         destination(url, &context).map_err(|error| error.to_string())

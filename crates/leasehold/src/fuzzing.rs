@@ -10,9 +10,9 @@ use std::sync::OnceLock;
 pub fn url(url: &str) {
     static CONTEXT: OnceLock<Context> = OnceLock::new();
     let context = CONTEXT.get_or_init(|| Context {
-        world: Runtime::with_thread("fuzzing").expect("a thread can be spawned"),
+        runtime: Runtime::with_thread("fuzzing").expect("a thread can be spawned"),
         client: 1,
-        about: ClientInfo::this_process(None),
+        client_info: ClientInfo::this_process(None),
         events: EventSender::new(|_| {}),
     });
     let _ = destination(url, context);

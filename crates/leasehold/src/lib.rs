@@ -75,7 +75,6 @@
 
 pub mod blocking;
 mod client;
-mod compat;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 #[cfg(all(
@@ -114,8 +113,6 @@ pub mod url;
 mod weak_map;
 
 pub use client::{Client, ClientBuilder};
-#[allow(deprecated)]
-pub use engine::{About, Party, PartyState};
 pub use engine::{ClaimInfo, ClaimState, ClientInfo, Inspection};
 #[doc(hidden)]
 pub use engine::{ClientUsage, LockUsage, Usage};
@@ -138,10 +135,3 @@ pub use net::file::open_text;
 pub use observers::observer::{EventKind, LockEvent, Observer};
 pub use outcome::{Failure, GuardState, LossReason, Released};
 pub use url::Credentials;
-
-// The earlier names of renamed items, so that released programs keep compiling.
-#[doc(hidden)]
-pub use {
-    DetachedHold as Claimed, EventKind as What, LockEvent as Observed, LossReason as LostWhy,
-    PermitRequest as Want, StoreSnapshot as Survey, runtime as world,
-};

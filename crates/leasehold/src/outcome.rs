@@ -55,10 +55,3 @@ pub enum Failure {
     /// Other claims held the lock until the timeout.
     TimedOut,
 }
-
-impl Failure {
-    #[doc(hidden)]
-    #[allow(non_upper_case_globals)]
-    #[deprecated = "renamed to Failure::GrantTooLate"]
-    pub const Spent: Failure = Failure::GrantTooLate;
-}

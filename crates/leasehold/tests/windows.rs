@@ -63,7 +63,7 @@ mod redis_store {
     }
 
     impl Store for Fixture {
-        fn world(&self) -> &Runtime {
+        fn runtime(&self) -> &Runtime {
             &self.runtime
         }
 

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const LAYERS: [(&str, &str); 2] = [
     (
         "crates/leasehold/src/",
-        "lib compat fuzzing destination simulation conformance diagnose blocking client lock driver \
+        "lib fuzzing destination simulation conformance diagnose blocking client lock driver \
          observers engines finding fence engine outcome url net error weak_map runtime",
     ),
     (

@@ -107,7 +107,7 @@ impl TrackedClaim {
         // grant, so a poll without them does not erase the known ones.
         claim.info.token = info.token.or(claim.info.token);
         if claim.info.client_info().is_none() {
-            claim.info.about.clone_from(&info.about);
+            claim.info.client_info.clone_from(&info.client_info);
         }
 
         claim.info.permits = info.permits;

@@ -241,7 +241,7 @@ pub fn inspect_table(lock: &Inspection) -> String {
 
 /// Describes the client of a holder or waiter.
 pub fn client_text(info: &ClaimInfo) -> String {
-    let mut text = match (&info.about, &info.foreign) {
+    let mut text = match (&info.client_info, &info.foreign) {
         (Some(client), _) => process_text(client, info.state),
         // This is the raw value of a lock that no Leasehold client wrote.
         (None, Some(foreign)) => format!("a foreign client ({})", foreign.escape_debug()),
@@ -345,7 +345,7 @@ mod tests {
         holder.token = Token::new(0, 42);
         holder.since = Some(Duration::from_secs(75));
         holder.lease_left = Some(Duration::from_millis(800));
-        holder.about = Some(ClientInfo {
+        holder.client_info = Some(ClientInfo {
             host: "h".into(),
             pid: 7,
             program: "p".into(),
@@ -427,7 +427,7 @@ mod tests {
             program: "p\n\u{202e}".into(),
             label: Some("\u{9b}1m".into()),
         };
-        lock.holders[0].about = Some(client);
+        lock.holders[0].client_info = Some(client);
 
         for text in [
             list_table(&[lock.clone()]),

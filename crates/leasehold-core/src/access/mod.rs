@@ -25,9 +25,6 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-#[doc(hidden)]
-pub use AccessOperation as AccessWish;
-
 /// One of the two stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum WhichStore {
@@ -47,21 +44,13 @@ pub struct AccessRequest {
     /// Identifies the client's first store, by default by its URL without secrets. Clients with
     /// different first stores would not exclude each other, so they never have access together.
     pub first: Arc<str>,
-    /// The value of `operation`, under its earlier name.
-    #[doc(hidden)]
-    pub wish: AccessOperation,
+    /// The requested change.
+    pub operation: AccessOperation,
     /// How long an access lease lasts.
     pub span: Duration,
     /// A value that changes when the database fails over, such as PostgreSQL's timeline. Empty if
     /// the request does not report one.
     pub history: Arc<str>,
-}
-
-impl AccessRequest {
-    /// The requested change.
-    pub fn operation(&self) -> AccessOperation {
-        self.wish
-    }
 }
 
 /// A change that a process requests from the access record.
@@ -164,7 +153,7 @@ impl AccessRecord {
         // Ignore a request that arrives after a later one from the same client.
         if own_index.is_none_or(|at| self.clients[at].number < request.number) {
             self.detect_failover(now, request);
-            match request.operation() {
+            match request.operation {
                 AccessOperation::Join { store, either } => {
                     own_index.map(|at| self.clients.swap_remove(at));
                     if now >= self.closed_until && self.try_admit(request, store, either) {

@@ -195,7 +195,7 @@ impl SearchState {
                     client: id as u64,
                     number,
                     first: "".into(),
-                    wish: operation,
+                    operation,
                     span: ACCESS_TTL,
                     history: "".into(),
                 });
@@ -446,7 +446,7 @@ fn request(number: u64, client: u64, operation: AccessOperation) -> AccessReques
         client,
         number,
         first: "redis://a".into(),
-        wish: operation,
+        operation,
         span: TICK_INTERVAL * 60,
         history: "1".into(),
     }

@@ -126,7 +126,7 @@ impl AccessRecord {
 impl AccessRequest {
     /// Encodes this request as a line to append to the record's text, after `+OFFSET `.
     pub fn line(&self) -> String {
-        let operation = match self.operation() {
+        let operation = match self.operation {
             AccessOperation::Join {
                 store,
                 either: false,
@@ -173,7 +173,7 @@ fn parse_request(fields: &mut SplitAsciiWhitespace<'_>) -> Result<AccessRequest,
         client,
         number,
         first: next_name(fields).into(),
-        wish: operation,
+        operation,
         span,
         history: next_name(fields).into(),
     })

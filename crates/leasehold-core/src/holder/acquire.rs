@@ -195,7 +195,7 @@ impl<E: RequestError> Holder<E> {
                 let sent_at = self.sent_claims.sent_at(no)?;
                 Some(Lease {
                     sent_at,
-                    duration: self.terms_of(no).entry_ttl(),
+                    duration: self.terms_of(no).entry_ttl,
                 })
             }
         }

@@ -232,7 +232,6 @@ pub enum LossReason {
     Store,
 }
 
-// Agent protocol 1 sends these texts, and its clients parse them.
 impl fmt::Display for LossReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -421,15 +420,14 @@ impl<E: RequestError> Holder<E> {
         matches!(&self.phase, Phase::Held(hold) if hold.is_reported || !hold.is_uncontended)
     }
 
-    /// The lease terms to send to the store. A *place* is a waiter's queue entry: it lasts
-    /// `entry_ttl` after each request, and is granted only with at least `heartbeat_interval` left.
+    /// The lease terms to send to the store.
     pub fn terms(&self) -> LeaseTerms {
         let policy = &self.params.policy;
         LeaseTerms {
             ttl: policy.ttl,
             lock_delay: policy.lock_delay,
-            place_life: policy.entry_ttl(),
-            place_margin: policy.heartbeat_interval(),
+            entry_ttl: policy.entry_ttl(),
+            heartbeat_interval: policy.heartbeat_interval(),
         }
     }
 

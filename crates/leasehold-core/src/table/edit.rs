@@ -134,17 +134,17 @@ impl Record {
     pub fn is_editable(&self, now: Instant) -> bool {
         let mut holds = self.holds.iter();
         self.capacity > 1
-            && holds.all(|hold| hold.state() == HoldState::Live && now < hold.lease_end)
+            && holds.all(|hold| hold.state == HoldState::Live && now < hold.lease_end)
             && self
-                .queue()
+                .queue
                 .iter()
-                .all(|entry| entry.original_request().is_none())
+                .all(|entry| entry.original_request.is_none())
     }
 
     /// Opens the text that [`Record::write`] has made of an editable record.
     pub fn open_to_edits(&self, base: Instant, text: &mut String) {
         let lease_ends = self.holds.iter().map(|hold| hold.lease_end);
-        let entry_ends = self.queue().iter().map(|entry| entry.end);
+        let entry_ends = self.queue.iter().map(|entry| entry.end);
         if let Some(until) = lease_ends.chain(entry_ends).min() {
             self.extend_header(text, 'e', offset(until, base));
         }
@@ -165,10 +165,7 @@ impl Record {
     /// The permits for which a claim holds or waits.
     pub fn permits_of(&self, claim: ClaimId) -> Option<u32> {
         let holds = self.holds.iter().map(|hold| (hold.claim, hold.permits));
-        let entries = self
-            .queue()
-            .iter()
-            .map(|entry| (entry.claim, entry.permits));
+        let entries = self.queue.iter().map(|entry| (entry.claim, entry.permits));
         let (_, permits) = holds.chain(entries).find(|(other, _)| *other == claim)?;
         Some(permits)
     }
@@ -232,7 +229,7 @@ impl Edit {
     /// True if no claim waits before or after the edit.
     pub fn needs_no_queue(&self, record: &Record) -> bool {
         let has_new_claims = self.lines.iter().any(|line| line.action.is_new());
-        record.queue().is_empty()
+        record.queue.is_empty()
             && (!has_new_claims || self.added_permits() <= record.free_permits())
     }
 
@@ -285,7 +282,7 @@ impl Edit {
             match (line.action, record.live_hold(now, line.claim)) {
                 (EditAction::Leave, _) => {
                     record.holds.retain(|hold| hold.claim != line.claim);
-                    record.places.retain(|entry| entry.claim != line.claim);
+                    record.queue.retain(|entry| entry.claim != line.claim);
                 }
                 (EditAction::Renew, hold) => {
                     hold?.extend_lease(now + line.terms.ttl, line.terms.lock_delay)
@@ -304,7 +301,7 @@ impl Edit {
         for caller in callers {
             grants.retain(|grant| grant.claim != caller.claim);
             if !caller.ask.wait {
-                record.places.retain(|entry| entry.claim != caller.claim);
+                record.queue.retain(|entry| entry.claim != caller.claim);
             }
         }
         Some(grants)
@@ -316,9 +313,7 @@ impl Edit {
             if record.is_held_by(line.claim) {
                 return Some(line.terms.ttl);
             }
-            record
-                .permits_of(line.claim)
-                .map(|_| line.terms.entry_ttl())
+            record.permits_of(line.claim).map(|_| line.terms.entry_ttl)
         };
         let pause = (!self.pause.is_zero()).then_some(self.pause);
         self.lines.iter().filter_map(lifetime).chain(pause)

@@ -33,27 +33,26 @@ impl Record {
     /// [appended its line](Record::place_line). That line has no original request, and counts only for the
     /// capacity in use. If it is not enough, the waiter must write the whole record.
     pub fn knows_waiter(&self, claim: ClaimId, want: PermitRequest) -> bool {
-        let entry = self.queue().iter().find(|entry| entry.claim == claim);
-        let is_complete =
-            |entry: &QueueEntry| entry.original_request().is_some() || !self.is_mixed();
+        let entry = self.queue.iter().find(|entry| entry.claim == claim);
+        let is_complete = |entry: &QueueEntry| entry.original_request.is_some() || !self.is_mixed();
         self.capacity == want.capacity() && entry.is_some_and(is_complete)
     }
 
-    /// Returns a predicate for the entries whose [original request](QueueEntry::asked) must be hidden from earlier
+    /// Returns a predicate for the entries whose [original request](QueueEntry::original_request) must be hidden from earlier
     /// versions. They would act on it by letting a semaphore share a read-write lock's permits.
     /// The caller stores such a request in a form that those versions do not read as one.
     pub fn hides_note(&self) -> impl Fn(&QueueEntry) -> bool + use<> {
         let is_rw = |entry: &QueueEntry| {
             entry
-                .original_request()
+                .original_request
                 .is_some_and(|asked| asked.capacity() == PermitRequest::READERS)
         };
-        let has_rw = self.capacity == PermitRequest::READERS || self.queue().iter().any(is_rw);
+        let has_rw = self.capacity == PermitRequest::READERS || self.queue.iter().any(is_rw);
 
         move |entry| {
             has_rw
                 && entry
-                    .original_request()
+                    .original_request
                     .is_some_and(|asked| asked.is_other_kind(PermitRequest::READERS))
         }
     }
@@ -71,9 +70,9 @@ impl Record {
     fn is_mixed(&self) -> bool {
         self.capacity == 1
             && self
-                .queue()
+                .queue
                 .iter()
-                .any(|entry| entry.original_request().is_some())
+                .any(|entry| entry.original_request.is_some())
     }
 
     /// Once no claim holds, the next waiter determines the kind of lock and its capacity. Waiters
@@ -85,10 +84,10 @@ impl Record {
 
         let before = self.capacity;
         let next = self
-            .queue()
+            .queue
             .iter()
             .find(|entry| is_eligible(entry))
-            .and_then(|entry| entry.original_request());
+            .and_then(|entry| entry.original_request);
         let Some(want) = next.filter(|want| want.capacity() > 1) else {
             return;
         };
@@ -98,9 +97,9 @@ impl Record {
         // alone. So the capacity stays 1 until no such waiter is left.
         if before == 1
             && self
-                .queue()
+                .queue
                 .iter()
-                .any(|entry| entry.original_request().is_none())
+                .any(|entry| entry.original_request.is_none())
         {
             return;
         }
@@ -109,19 +108,19 @@ impl Record {
         // continue as a reader if the lock became a read-write lock. So the semaphore's capacity
         // stays, and readers use its permits, until no such waiter is left.
         let is_partial =
-            |entry: &QueueEntry| entry.original_request().is_none() && entry.permits < before;
-        if before != PermitRequest::READERS && self.queue().iter().any(is_partial) {
+            |entry: &QueueEntry| entry.original_request.is_none() && entry.permits < before;
+        if before != PermitRequest::READERS && self.queue.iter().any(is_partial) {
             return;
         }
 
         let capacity = want.capacity();
         self.capacity = capacity;
-        for entry in &mut self.places {
+        for entry in &mut self.queue {
             let asked = entry
-                .original_request()
+                .original_request
                 .or(PermitRequest::new(entry.permits, before));
             entry.permits = asked.map_or(capacity, |asked| asked.permits_of(capacity));
-            entry.asked = asked.filter(|asked| asked.is_other_kind(capacity));
+            entry.original_request = asked.filter(|asked| asked.is_other_kind(capacity));
         }
     }
 }

@@ -33,9 +33,6 @@ pub use edit::{Edit, EditAction, EditState, LineEdit};
 pub use record::{HoldEntry, LeaseId, QueueEntry, Record};
 pub use text::TextError;
 
-#[doc(hidden)]
-pub use QueueEntry as Place;
-
 /// The holders and waiters of all resources of one store.
 ///
 /// Every write first *settles* the record: it removes expired leases and queue entries, and grants
@@ -193,16 +190,8 @@ pub struct ClaimView {
     pub since: Duration,
     /// The time until its entry expires.
     pub left: Duration,
-    /// The value of `state`, under its earlier name.
-    #[doc(hidden)]
-    pub standing: HoldState,
-}
-
-impl ClaimView {
     /// Its state.
-    pub fn state(&self) -> HoldState {
-        self.standing
-    }
+    pub state: HoldState,
 }
 
 /// The state of a holder or waiter.

@@ -27,8 +27,8 @@ pub struct Record {
     pub capacity: u32,
     /// The holds, in the order of their grants.
     pub holds: Vec<HoldEntry>,
-    /// The value that the method `queue` returns, under its earlier name.
-    pub places: Vec<QueueEntry>,
+    /// The waiters, in arrival order.
+    pub queue: Vec<QueueEntry>,
 }
 
 /// A hold in a record.
@@ -46,9 +46,8 @@ pub struct HoldEntry {
     pub lease_end: Instant,
     /// How long the entry stays after its lease has expired.
     pub lock_delay: Duration,
-    /// The value that the method `state` returns, under its earlier name.
-    #[doc(hidden)]
-    pub standing: HoldState,
+    /// Its state.
+    pub state: HoldState,
     /// How often the lease was extended or turned into a cooldown: see [`Record::leases`].
     pub changes: u32,
 }
@@ -71,8 +70,9 @@ pub struct QueueEntry {
     pub claim: ClaimId,
     /// How many permits it will get out of the capacity in use.
     pub permits: u32,
-    /// The value that the method `original_request` returns, under its earlier name.
-    pub asked: Option<PermitRequest>,
+    /// The claim's request, kept while another kind of lock is in use: a mutex, or as in
+    /// [`PermitRequest::is_other_kind`]. If the entry lacks it, the claim's next request restores it.
+    pub original_request: Option<PermitRequest>,
     /// The number of the claim's latest request.
     pub no: ReqNo,
     /// When the claim joined the queue.
@@ -87,14 +87,9 @@ pub struct QueueEntry {
 }
 
 impl Record {
-    /// The queue, in arrival order.
-    pub fn queue(&self) -> &[QueueEntry] {
-        &self.places
-    }
-
     /// True if no claim holds or waits.
     pub fn is_idle(&self) -> bool {
-        self.holds.is_empty() && self.queue().is_empty()
+        self.holds.is_empty() && self.queue.is_empty()
     }
 
     /// Returns each hold and queue entry as a lease, with its start and expiry. If a store has no
@@ -110,7 +105,7 @@ impl Record {
             (id, &mut hold.since, &mut hold.lease_end)
         });
 
-        let entries = self.places.iter_mut().map(|entry| {
+        let entries = self.queue.iter_mut().map(|entry| {
             let id = LeaseId {
                 claim: entry.claim,
                 token: None,
@@ -128,7 +123,7 @@ impl Record {
             .holds
             .iter()
             .map(|hold| hold.claim)
-            .chain(self.queue().iter().map(|entry| entry.claim));
+            .chain(self.queue.iter().map(|entry| entry.claim));
         claims.map(ClaimId::client).collect()
     }
 
@@ -178,7 +173,7 @@ impl Record {
 
     /// How many claims wait ahead of this one, or in total if it is not in the queue.
     pub fn waiters_before(&self, now: Instant, claim: ClaimId) -> usize {
-        let waiting = self.queue().iter().filter(|entry| now < entry.end);
+        let waiting = self.queue.iter().filter(|entry| now < entry.end);
         waiting.take_while(|entry| entry.claim != claim).count()
     }
 
@@ -191,7 +186,7 @@ impl Record {
     pub fn cooldowns(&self) -> usize {
         self.holds
             .iter()
-            .filter(|hold| hold.state() == HoldState::Cooldown)
+            .filter(|hold| hold.state == HoldState::Cooldown)
             .count()
     }
 
@@ -207,7 +202,7 @@ impl Record {
             return None;
         }
         let index = self.cooldowns().checked_sub(1)?;
-        Some(self.queue().get(index)?.claim)
+        Some(self.queue.get(index)?.claim)
     }
 
     /// As [`Table::claim`](super::Table::claim).
@@ -250,7 +245,7 @@ impl Record {
             return Outcome::new(ClaimReply::Queued(self.blocker(now)), grants);
         }
 
-        self.places.retain(|entry| entry.claim != request.claim);
+        self.queue.retain(|entry| entry.claim != request.claim);
         // The removed claim may have blocked smaller ones behind it.
         grants.extend(self.promote(now, tokens, &[]));
         Outcome::new(ClaimReply::Busy(self.blocker(now)), grants)
@@ -273,7 +268,7 @@ impl Record {
                 hold.extend_lease(now + renewal.terms.ttl, renewal.terms.lock_delay);
                 hold.permits = hold.permits.min(kept_permits);
                 if renewal.detached {
-                    hold.standing = HoldState::Detached;
+                    hold.state = HoldState::Detached;
                 }
                 Some(tokens.reserve(renewal.tokens))
             }
@@ -285,7 +280,7 @@ impl Record {
         let renewed = |block| Renewed {
             bound: LeaseSpan::FromSend(renewal.terms.ttl),
             block,
-            others_wait: !self.queue().is_empty(),
+            others_wait: !self.queue.is_empty(),
         };
         Outcome::new(
             reserved.map_or(RenewReply::Lost, |block| {
@@ -306,9 +301,9 @@ impl Record {
         self.expire(now);
 
         let known = self.holds.iter().any(|hold| hold.claim == claim)
-            || self.queue().iter().any(|entry| entry.claim == claim);
+            || self.queue.iter().any(|entry| entry.claim == claim);
 
-        self.places.retain(|entry| entry.claim != claim);
+        self.queue.retain(|entry| entry.claim != claim);
         match mode {
             ReleaseMode::Own { keep } => self
                 .holds
@@ -362,7 +357,7 @@ impl Record {
         // Exclusive claims get all of the new permits. The others keep their count, up to the new
         // capacity.
         let permits = self.holds.iter_mut().map(|hold| &mut hold.permits);
-        for permits in permits.chain(self.places.iter_mut().map(|entry| &mut entry.permits)) {
+        for permits in permits.chain(self.queue.iter_mut().map(|entry| &mut entry.permits)) {
             *permits = PermitRequest::new(*permits, before)
                 .map_or(capacity, |request| request.permits_of(capacity));
         }
@@ -393,7 +388,7 @@ impl Record {
             .filter(|hold| now < hold.end())
             .map(|hold| hold.view(now));
         let waiters = self
-            .queue()
+            .queue
             .iter()
             .filter(|entry| now < entry.end)
             .map(|entry| entry.view(now));
@@ -406,7 +401,7 @@ impl Record {
 
     fn expire(&mut self, now: Instant) {
         self.holds.retain(|hold| now < hold.end());
-        self.places.retain(|entry| now < entry.end);
+        self.queue.retain(|entry| now < entry.end);
     }
 
     /// Appends the claim to the queue, or refreshes its entry.
@@ -421,17 +416,17 @@ impl Record {
         let new = QueueEntry {
             claim,
             permits: want.permits_of(self.capacity),
-            asked: self.must_keep_request(want).then_some(want),
+            original_request: self.must_keep_request(want).then_some(want),
             no: ask.no,
             since: now,
-            end: now + terms.entry_ttl(),
-            margin: terms.heartbeat_interval(),
+            end: now + terms.entry_ttl,
+            margin: terms.heartbeat_interval,
             lock_delay: terms.lock_delay,
         };
 
-        match self.places.iter_mut().find(|entry| entry.claim == claim) {
+        match self.queue.iter_mut().find(|entry| entry.claim == claim) {
             Some(entry) => entry.refresh(&new),
-            None => self.places.push(new),
+            None => self.queue.push(new),
         }
     }
 
@@ -458,8 +453,8 @@ impl Record {
 
         let mut grants = Vec::new();
         let mut index = 0;
-        while free > 0 && index < self.queue().len() && !tokens.is_used_up() {
-            let entry = &self.queue()[index];
+        while free > 0 && index < self.queue.len() && !tokens.is_used_up() {
+            let entry = &self.queue[index];
             if !is_eligible(entry) {
                 index += 1;
                 continue;
@@ -470,7 +465,7 @@ impl Record {
                 break;
             }
 
-            let entry = self.places.remove(index);
+            let entry = self.queue.remove(index);
             free -= entry.permits;
             let (lease_end, bound) = match request_of(&entry) {
                 Some(request) => (
@@ -513,18 +508,13 @@ impl Record {
 }
 
 impl HoldEntry {
-    /// Its state.
-    pub fn state(&self) -> HoldState {
-        self.standing
-    }
-
     fn end(&self) -> Instant {
         self.lease_end + self.lock_delay
     }
 
     /// True if no renewal or claim may revive it.
     fn is_terminated(&self) -> bool {
-        matches!(self.state(), HoldState::Cooldown | HoldState::Revoked)
+        matches!(self.state, HoldState::Cooldown | HoldState::Revoked)
     }
 
     pub(super) fn extend_lease(&mut self, lease_end: Instant, lock_delay: Duration) {
@@ -555,14 +545,14 @@ impl HoldEntry {
     /// `keep`. `min_hold` does not apply to a lost or revoked lease.
     fn apply_release(&mut self, now: Instant, keep: Duration) -> bool {
         // A repeated release neither ends nor extends the cooldown.
-        if self.state() == HoldState::Cooldown {
+        if self.state == HoldState::Cooldown {
             return true;
         }
-        if keep.is_zero() || self.state() == HoldState::Revoked || self.lease_end <= now {
+        if keep.is_zero() || self.state == HoldState::Revoked || self.lease_end <= now {
             return false;
         }
 
-        self.standing = HoldState::Cooldown;
+        self.state = HoldState::Cooldown;
         self.lease_end = now + keep;
         self.lock_delay = Duration::ZERO;
         self.changes = self.changes.wrapping_add(1);
@@ -570,36 +560,29 @@ impl HoldEntry {
     }
 
     fn revoke(&mut self) {
-        if self.state() != HoldState::Cooldown {
-            self.standing = HoldState::Revoked;
+        if self.state != HoldState::Cooldown {
+            self.state = HoldState::Revoked;
         }
     }
 
     fn view(&self, now: Instant) -> ClaimView {
-        let in_delay = self.lease_end <= now && self.state() != HoldState::Revoked;
+        let in_delay = self.lease_end <= now && self.state != HoldState::Revoked;
         ClaimView {
             claim: self.claim,
             permits: self.permits,
             token: Some(self.token),
             since: now.since(self.since),
             left: self.end().since(now),
-            standing: if in_delay {
+            state: if in_delay {
                 HoldState::Cooldown
             } else {
-                self.state()
+                self.state
             },
         }
     }
 }
 
 impl QueueEntry {
-    /// The claim's original request, kept while another kind of lock is in use (a
-    /// mutex, or as in [`PermitRequest::is_other_kind`]). Earlier versions may drop it, and the
-    /// claim's next request restores it.
-    pub fn original_request(&self) -> Option<PermitRequest> {
-        self.asked
-    }
-
     /// Applies a later request of the same claim.
     pub(super) fn refresh(&mut self, new: &QueueEntry) {
         // A grant names the entry's request number, and lasts for that request's `entry_ttl` from
@@ -618,9 +601,9 @@ impl QueueEntry {
         self.permits = new.permits;
         // Keep a mutex waiter's original request. Its heartbeat may arrive as an appended line of the record's
         // text, and such a line has none.
-        self.asked = new.original_request().or(self
-            .original_request()
-            .filter(|asked| asked.capacity() == 1));
+        self.original_request = new
+            .original_request
+            .or(self.original_request.filter(|asked| asked.capacity() == 1));
     }
 
     fn into_hold(self, now: Instant, lease_end: Instant, token: Token) -> HoldEntry {
@@ -637,7 +620,7 @@ impl QueueEntry {
             since: now,
             lease_end,
             lock_delay,
-            standing: HoldState::Live,
+            state: HoldState::Live,
             changes: 0,
         }
     }
@@ -649,7 +632,7 @@ impl QueueEntry {
             token: None,
             since: now.since(self.since),
             left: self.end.since(now),
-            standing: HoldState::Live,
+            state: HoldState::Live,
         }
     }
 }

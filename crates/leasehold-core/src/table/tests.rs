@@ -33,8 +33,8 @@ fn mutex(serial: u64, no: u32) -> ClaimRequest {
     let terms = LeaseTerms {
         ttl: ms(400),
         lock_delay: ms(0),
-        place_life: ms(300),
-        place_margin: ms(100),
+        entry_ttl: ms(300),
+        heartbeat_interval: ms(100),
     };
     let ask = ClaimOptions {
         no: ReqNo(no),
@@ -251,7 +251,7 @@ fn cooldown_blocks_claims_and_survives_second_release() {
     }
 
     assert_eq!(
-        table.inspect(at(20), &name()).holders[0].state(),
+        table.inspect(at(20), &name()).holders[0].state,
         HoldState::Cooldown
     );
     assert_eq!(claim(&mut table, 30, &mutex(1, 2)), ClaimReply::Stale);
@@ -297,7 +297,7 @@ fn lock_delay_blocks_all_claims_and_renewals() {
         RenewReply::Lost
     );
     assert_eq!(
-        table.inspect(at(400), &name()).holders[0].state(),
+        table.inspect(at(400), &name()).holders[0].state,
         HoldState::Cooldown
     );
     assert_eq!(
@@ -720,7 +720,7 @@ fn hold_stays_detached_after_renewal() {
     );
     table.renew(at(2), &name(), &renewal(&mutex(1, 1)));
     assert_eq!(
-        table.inspect(at(2), &name()).holders[0].state(),
+        table.inspect(at(2), &name()).holders[0].state,
         HoldState::Detached
     );
 }

@@ -19,7 +19,7 @@
 //!
 //! `+N` exists because tokens count from the *write number*, a version that the store assigns only
 //! when it executes the write. `DELAY` is the lock delay, `CHANGES` counts the changes of a lease,
-//! and `NUMBER` is that of the waiter's latest request. Its queue entry, or *place*, lasts for
+//! and `NUMBER` is that of the waiter's latest request. Its queue entry lasts for
 //! `LIFE`, and is granted only with at least `MARGIN` left.
 
 use super::record::{HoldEntry, QueueEntry, Record};
@@ -93,13 +93,13 @@ impl Record {
             let _ = writeln!(
                 text,
                 " {since} {end} {delay} {} {}",
-                to_letter(hold.state()),
+                to_letter(hold.state),
                 hold.changes
             );
         }
 
         let hides_note = self.hides_note();
-        for entry in self.queue() {
+        for entry in &self.queue {
             let QueueEntry {
                 claim,
                 permits,
@@ -118,7 +118,7 @@ impl Record {
                 "w {claim} {permits} {} {since} {end} {margin} {delay}",
                 no.0
             );
-            if let Some(asked) = entry.original_request() {
+            if let Some(asked) = entry.original_request {
                 let mark = if hides_note(entry) { "?" } else { "" };
                 let _ = write!(text, " {mark}{} {}", asked.permits(), asked.capacity());
             }
@@ -134,8 +134,8 @@ impl Record {
             terms,
             ask,
         } = request;
-        let life = terms.entry_ttl().as_micros();
-        let margin = terms.heartbeat_interval().as_micros();
+        let life = terms.entry_ttl.as_micros();
+        let margin = terms.heartbeat_interval.as_micros();
         let delay = terms.lock_delay.as_micros();
 
         alloc::format!(
@@ -185,7 +185,7 @@ impl Record {
             let mut fields = Fields(line.get(1..).unwrap_or_default().split_ascii_whitespace());
             match line.as_bytes().first() {
                 Some(b'h') => record.holds.push(fields.hold(base, write_number)?),
-                Some(b'w') => record.places.push(fields.queue_entry(base)?),
+                Some(b'w') => record.queue.push(fields.queue_entry(base)?),
                 Some(b'+') => fields.append(base, &mut record)?,
                 _ => {}
             }
@@ -250,7 +250,7 @@ impl Fields<'_> {
             since,
             lease_end,
             lock_delay,
-            standing: state,
+            state,
             changes: self.next()?,
         })
     }
@@ -263,12 +263,12 @@ impl Fields<'_> {
         let end = self.instant(base)?;
         let margin = self.duration()?;
         let lock_delay = self.duration()?;
-        let asked = self.original_request();
+        let original_request = self.original_request();
 
         Ok(QueueEntry {
             claim,
             permits,
-            asked,
+            original_request,
             no,
             since,
             end,
@@ -296,7 +296,7 @@ impl Fields<'_> {
         let new = QueueEntry {
             claim,
             permits,
-            asked: None,
+            original_request: None,
             no,
             since,
             end: since + self.duration()?,
@@ -310,11 +310,11 @@ impl Fields<'_> {
 
         // If the claim's entry had expired by then, it queues again as a new waiter.
         record
-            .places
+            .queue
             .retain(|entry| entry.claim != claim || since < entry.end);
-        match record.places.iter_mut().find(|entry| entry.claim == claim) {
+        match record.queue.iter_mut().find(|entry| entry.claim == claim) {
             Some(entry) => entry.refresh(&new),
-            None => record.places.push(new),
+            None => record.queue.push(new),
         }
 
         Ok(())

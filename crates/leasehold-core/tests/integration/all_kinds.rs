@@ -82,9 +82,9 @@ impl Model {
             }
             // An old client does not know notes, so it drops them when it writes.
             self.record
-                .places
+                .queue
                 .iter_mut()
-                .for_each(|entry| entry.asked = None);
+                .for_each(|entry| entry.original_request = None);
         }
         let (permits, capacity) = REQUESTS[client];
         let want = PermitRequest::new(permits, capacity).unwrap();
@@ -137,16 +137,12 @@ impl Model {
                 let hides_note = self.record.hides_note();
                 let hidden = self
                     .record
-                    .places
+                    .queue
                     .iter_mut()
                     .filter(|entry| hides_note(entry));
-                hidden.for_each(|entry| entry.asked = None);
+                hidden.for_each(|entry| entry.original_request = None);
                 // That release applies the first note to all waiters, if it can read every note.
-                let notes = self
-                    .record
-                    .queue()
-                    .iter()
-                    .map(|entry| entry.original_request());
+                let notes = self.record.queue.iter().map(|entry| entry.original_request);
                 let notes: Vec<PermitRequest> = notes.collect::<Option<_>>().unwrap_or_default();
                 if notes
                     .first()
@@ -170,8 +166,8 @@ fn terms() -> LeaseTerms {
     LeaseTerms {
         ttl: ms(400),
         lock_delay: ms(0),
-        place_life: ms(300),
-        place_margin: ms(100),
+        entry_ttl: ms(300),
+        heartbeat_interval: ms(100),
     }
 }
 
@@ -200,7 +196,7 @@ proptest! {
             model.record.write(model.now, &mut text);
             let read = Record::read(&text, model.now, Tokens::PER_WRITE.into()).unwrap();
             prop_assert_eq!(read.view(model.now).holders.len(), holders.len());
-            prop_assert!(model.record.is_idle() || read.places == model.record.places);
+            prop_assert!(model.record.is_idle() || read.queue == model.record.queue);
         }
     }
 }

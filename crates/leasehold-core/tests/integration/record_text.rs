@@ -58,8 +58,8 @@ fn terms(ms: u64) -> LeaseTerms {
     LeaseTerms {
         ttl: millis(ms),
         lock_delay: millis(ms % 3 * 50),
-        place_life: millis(ms / 2 + 1),
-        place_margin: millis(ms / 6),
+        entry_ttl: millis(ms / 2 + 1),
+        heartbeat_interval: millis(ms / 6),
     }
 }
 
@@ -348,7 +348,7 @@ fn record_is_editable_only_while_all_holds_are_live() {
 
         apply_step(&mut record, now, &step, &mut tokens);
 
-        assert_eq!(record.holds[1].state(), state);
+        assert_eq!(record.holds[1].state, state);
         assert_eq!(
             record.is_editable(now),
             state == HoldState::Live,

@@ -57,8 +57,8 @@ impl TermsMs {
         LeaseTerms {
             ttl: ms(self.ttl),
             lock_delay: ms(self.delay),
-            place_life: ms(self.entry_ttl),
-            place_margin: ms(self.entry_ttl / 3),
+            entry_ttl: ms(self.entry_ttl),
+            heartbeat_interval: ms(self.entry_ttl / 3),
         }
     }
 }
@@ -218,7 +218,7 @@ impl Checker {
         let revoked = before
             .holders
             .iter()
-            .any(|entry| entry.claim == claim && entry.state() == HoldState::Revoked);
+            .any(|entry| entry.claim == claim && entry.state == HoldState::Revoked);
         assert!(
             !revoked || outcome.reply == ClaimReply::Stale,
             "a revoked claim is never granted again"
@@ -237,7 +237,7 @@ impl Checker {
             ClaimReply::Queued(_) => {
                 assert!(wait, "a non-blocking claim does not queue");
                 let left = waiter.expect("a queued claim waits").left;
-                assert_eq!(left, terms.entry_ttl(), "an entry lasts as requested");
+                assert_eq!(left, terms.entry_ttl, "an entry lasts as requested");
             }
             ClaimReply::Busy(blocker) => {
                 assert!(!wait && waiter.is_none());
@@ -245,7 +245,7 @@ impl Checker {
             }
             ClaimReply::Stale => {
                 assert!(matches!(
-                    hold.expect("a stale claim still has a hold entry").state(),
+                    hold.expect("a stale claim still has a hold entry").state,
                     HoldState::Cooldown | HoldState::Revoked
                 ));
             }
@@ -287,7 +287,7 @@ impl Checker {
             },
         );
         self.check(user.resource, &before, &outcome, None);
-        let live = find_hold(&before, claim).filter(|entry| entry.state() == HoldState::Live);
+        let live = find_hold(&before, claim).filter(|entry| entry.state == HoldState::Live);
         match outcome.reply {
             RenewReply::Renewed(Renewed {
                 bound,
@@ -339,7 +339,7 @@ impl Checker {
             find_waiter(&after, claim).is_none(),
             "a released claim does not wait"
         );
-        let state = find_hold(&after, claim).map(|entry| entry.state());
+        let state = find_hold(&after, claim).map(|entry| entry.state);
         match mode {
             ReleaseMode::Own { .. } => assert!(matches!(state, None | Some(HoldState::Cooldown))),
             ReleaseMode::Revoke => {
@@ -450,7 +450,7 @@ impl Checker {
                 .expect("a granted claim was waiting");
             let waiter = before.waiters[position];
             assert!(
-                waiter.left >= self.terms[&grant.claim].heartbeat_interval(),
+                waiter.left >= self.terms[&grant.claim].heartbeat_interval,
                 "no waiter is granted below its margin"
             );
             let hold = find_hold(&after, grant.claim).unwrap();
@@ -469,7 +469,7 @@ impl Checker {
                 .filter(|entry| find_waiter(&after, entry.claim).is_some());
             for entry in earlier.filter(|entry| Some(entry.claim) != caller) {
                 assert!(
-                    entry.left < self.terms[&entry.claim].heartbeat_interval(),
+                    entry.left < self.terms[&entry.claim].heartbeat_interval,
                     "{entry:?} was passed over by {grant:?}"
                 );
             }
@@ -486,8 +486,7 @@ impl Checker {
             CAPACITIES[lock]
         );
         let is_eligible = |entry: &&ClaimView| {
-            Some(entry.claim) == caller
-                || entry.left >= self.terms[&entry.claim].heartbeat_interval()
+            Some(entry.claim) == caller || entry.left >= self.terms[&entry.claim].heartbeat_interval
         };
         if let Some(head) = view.waiters.iter().find(is_eligible) {
             assert!(
@@ -541,7 +540,7 @@ impl Checker {
         // A claim may change its number of permits only with a fresh id. An id that the table does
         // not know counts as fresh.
         let claim = ClaimId::new(client, *serial);
-        let hold = find_hold(&view, claim).filter(|entry| entry.state() == HoldState::Live);
+        let hold = find_hold(&view, claim).filter(|entry| entry.state == HoldState::Live);
         *wanted = hold
             .or(find_waiter(&view, claim))
             .map_or(permits, |entry| entry.permits);

@@ -188,7 +188,7 @@ fn check_access_lease(scenario: &Scenario, hold: &HoldRecord) {
             client,
             number: 0,
             first: "".into(),
-            wish: AccessOperation::Look,
+            operation: AccessOperation::Look,
             span: Duration::ZERO,
             history: "".into(),
         };

@@ -106,8 +106,8 @@ fn lock_script() -> impl Strategy<Value = Vec<String>> {
         let terms = LeaseTerms {
             ttl: day,
             lock_delay: day * days,
-            place_life: day * 2,
-            place_margin: day,
+            entry_ttl: day * 2,
+            heartbeat_interval: day,
         };
         let options = ClaimOptions {
             no: ReqNo(1),

@@ -25,7 +25,7 @@ fn time_left(record: &Record) -> Duration {
         .holds
         .iter()
         .map(|hold| hold.lease_end + hold.lock_delay);
-    let ends = holds.chain(record.queue().iter().map(|entry| entry.end));
+    let ends = holds.chain(record.queue.iter().map(|entry| entry.end));
     ends.max().unwrap().since(BASE + AGE)
 }
 
@@ -176,10 +176,10 @@ fn edit_of_one_line_equals_its_request() {
         let mut expected = case.record(WRITE);
         let grants = expected.execute(now, &request, &mut tokens()).grants;
 
-        let Record { holds, places, .. } = Record::read(&edited.reply, BASE, WRITE).unwrap();
+        let Record { holds, queue, .. } = Record::read(&edited.reply, BASE, WRITE).unwrap();
         assert_eq!(
-            (holds, places, edited.grants),
-            (expected.holds, expected.places, grants),
+            (holds, queue, edited.grants),
+            (expected.holds, expected.queue, grants),
             "{case:#?}"
         );
         compared += 1;

@@ -14,8 +14,8 @@ const SECOND_US: i64 = 1_000_000;
 const LONG_TERMS: LeaseTerms = LeaseTerms {
     ttl: Duration::from_secs(90),
     lock_delay: Duration::ZERO,
-    place_life: Duration::from_secs(60),
-    place_margin: Duration::from_secs(1),
+    entry_ttl: Duration::from_secs(60),
+    heartbeat_interval: Duration::from_secs(1),
 };
 
 /// A lock on a dedicated server. Claims are identified by their serial numbers.

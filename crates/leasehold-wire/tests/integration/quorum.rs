@@ -89,8 +89,8 @@ fn terms() -> LeaseTerms {
     LeaseTerms {
         ttl: second * 30,
         lock_delay: Duration::ZERO,
-        place_life: second * 6,
-        place_margin: second * 2,
+        entry_ttl: second * 6,
+        heartbeat_interval: second * 2,
     }
 }
 

@@ -38,7 +38,7 @@ impl Lock {
             text,
             life: TTL,
             place,
-            place_life: TTL,
+            entry_ttl: TTL,
         };
         RecordOutcome::read(&self.connection.call(&create(self.keys.clone(), new))).unwrap()
     }
@@ -65,8 +65,8 @@ impl Lock {
         let terms = LeaseTerms {
             ttl: TTL,
             lock_delay: Duration::ZERO,
-            place_life: TTL,
-            place_margin: Duration::ZERO,
+            entry_ttl: TTL,
+            heartbeat_interval: Duration::ZERO,
         };
         let options = ClaimOptions {
             no: ReqNo(1),

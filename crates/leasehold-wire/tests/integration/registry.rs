@@ -32,7 +32,7 @@ impl Registry {
         let client = ClientRegistry {
             client: CLIENT,
             life: HOUR * hours,
-            about: "{}",
+            client_info: "{}",
         };
         let removed: Vec<_> = removed.iter().map(claim).collect();
         let change = |serial| Change {

@@ -27,8 +27,8 @@ const KEEP: ReleaseMode = ReleaseMode::Own { keep: HOUR };
 const TERMS: LeaseTerms = LeaseTerms {
     ttl: Duration::from_secs(5 * 3600),
     lock_delay: Duration::ZERO,
-    place_life: HOUR,
-    place_margin: Duration::ZERO,
+    entry_ttl: HOUR,
+    heartbeat_interval: Duration::ZERO,
 };
 
 struct Lock {

@@ -48,8 +48,8 @@ fn lease_is_renewed_during_cluster_slot_migration() {
     let terms = LeaseTerms {
         ttl: second * 60,
         lock_delay: Duration::ZERO,
-        place_life: second * 60,
-        place_margin: second,
+        entry_ttl: second * 60,
+        heartbeat_interval: second,
     };
     source_conn.call(&raise(&keys.counter));
     for id in [holder, waiter] {
@@ -440,7 +440,7 @@ impl RandomWalk {
         let holder = expected
             .holders
             .first()
-            .map(|holder| (holder.claim, holder.state()));
+            .map(|holder| (holder.claim, holder.state));
         let LockState { record, left } = actual.holder;
         let actual_holder = match record {
             Record::Free => None,
@@ -489,12 +489,12 @@ impl RandomWalk {
 
     fn terms(&mut self) -> LeaseTerms {
         let lock_delay = self.window * self.random(3) as u32;
-        let place_margin = self.window * self.random(2) as u32;
+        let heartbeat_interval = self.window * self.random(2) as u32;
         LeaseTerms {
             ttl: self.random_duration(),
             lock_delay,
-            place_life: self.random_duration(),
-            place_margin,
+            entry_ttl: self.random_duration(),
+            heartbeat_interval,
         }
     }
 

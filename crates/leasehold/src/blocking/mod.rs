@@ -28,9 +28,6 @@ mod pool;
 pub use kinds::{Election, GuardSet, LeaderChanges, LockSet, RwLock};
 pub use pool::LockPool;
 
-#[doc(hidden)]
-pub use DetachedHold as Claimed;
-
 use crate::engine::Inspection;
 use crate::fence::{Dialect, Fence, FenceError};
 use crate::runtime::{StdInstant, block_on};

@@ -164,7 +164,7 @@ impl ClientBuilder {
 
         let open = |context: Context| async move {
             let source = match provider {
-                Some(provider) => CredentialSource::start(provider, context.runtime()).await?,
+                Some(provider) => CredentialSource::start(provider, &context.runtime).await?,
                 None => CredentialSource::default(),
             };
 
@@ -240,12 +240,10 @@ impl ClientBuilder {
         client_info.program = self.program.unwrap_or(client_info.program);
         client_info.pid = self.pid.unwrap_or(client_info.pid);
 
-        // `Context` is public, so its fields keep their earlier names: `world` is the runtime,
-        // `client` the random id that is half of each claim id, and `about` the client info.
         let context = Context {
-            world: runtime.clone(),
+            runtime: runtime.clone(),
             client: Runtime::unique_id(),
-            about: client_info,
+            client_info,
             events: router.event_sender().with_read_only(self.read_only),
         };
         let client_id = context.client;

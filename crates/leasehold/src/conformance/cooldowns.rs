@@ -59,7 +59,7 @@ pub async fn a_cooldown_ends_by_itself(store: &dyn Store) {
     let resource = unique_name(store);
     let job = client.acquire(&resource).await;
 
-    let sent = store.world().now();
+    let sent = store.runtime().now();
     assert_eq!(
         job.release(ReleaseMode::Own { keep: SHORT_TTL }).await,
         ReleaseReply::Released
@@ -109,7 +109,7 @@ pub async fn a_lost_hold_keeps_others_out_for_its_lock_delay(store: &dyn Store) 
     };
 
     let mut dead = first.attempt(&resource).with(terms).acquire().await;
-    store.world().sleep(SHORT_TTL * 2).await;
+    store.runtime().sleep(SHORT_TTL * 2).await;
     dead.expect_lost().await;
     second.attempt(&resource).expect_busy().await;
 
@@ -135,7 +135,7 @@ pub async fn a_lock_delay_ends_by_itself(store: &dyn Store) {
     };
     let mut dead = client.attempt(&resource).with(terms);
 
-    let sent = store.world().now();
+    let sent = store.runtime().now();
     dead.expect_granted().await;
 
     let mut next = client.attempt(&resource);
@@ -215,7 +215,7 @@ pub async fn a_late_release_keeps_nobody_out(store: &dyn Store) {
             ..short_terms()
         };
         let dead = client.attempt(&resource).with(terms).acquire().await;
-        store.world().sleep(SHORT_TTL * 2).await;
+        store.runtime().sleep(SHORT_TTL * 2).await;
         dead.release(ReleaseMode::Own { keep: LONG_DELAY }).await;
         client.acquire(&resource).await.expect_released().await;
     }

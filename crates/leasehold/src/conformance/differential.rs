@@ -22,7 +22,7 @@ use std::time::Duration;
 pub async fn random_commands_are_answered_as_by_the_reference(store: &dyn Store) {
     let seeds = match std::env::var("LEASEHOLD_SEED") {
         Ok(seed) => vec![parse_seed(&seed)],
-        Err(_) => (0..3).map(|_| store.world().random()).collect(),
+        Err(_) => (0..3).map(|_| store.runtime().random()).collect(),
     };
 
     for seed in seeds {
@@ -146,7 +146,7 @@ impl Harness {
     async fn claim(&mut self, idx: usize) {
         // The reference always grants at a release, so claims queue only if the engine does so too.
         let wait = self.rng.below(4) > 0 && self.clients[0].capabilities().hand_off;
-        self.attempts[idx].attempt.terms.place_margin = self.heartbeat_interval(idx);
+        self.attempts[idx].attempt.terms.heartbeat_interval = self.heartbeat_interval(idx);
         let reply = self.attempts[idx].attempt.send_claim(wait).await;
         let outcome = self.reference_claim(idx, wait);
 
@@ -175,9 +175,9 @@ impl Harness {
             .take_while(|waiter| waiter.claim != attempt.claim);
 
         if ahead.count() < 2 {
-            terms().heartbeat_interval()
+            terms().heartbeat_interval
         } else {
-            terms().entry_ttl() / 4
+            terms().entry_ttl / 4
         }
     }
 
@@ -255,7 +255,7 @@ impl Harness {
         let held = before
             .holders
             .iter()
-            .any(|info| info.claim == attempt.claim && info.state() == HoldState::Live);
+            .any(|info| info.claim == attempt.claim && info.state == HoldState::Live);
 
         let reply = attempt.release(mode).await;
         let outcome = self
@@ -480,8 +480,8 @@ fn terms() -> LeaseTerms {
     LeaseTerms {
         ttl: hour * 2,
         lock_delay: Duration::ZERO,
-        place_life: hour,
-        place_margin: Duration::from_secs(1),
+        entry_ttl: hour,
+        heartbeat_interval: Duration::from_secs(1),
     }
 }
 
@@ -494,7 +494,7 @@ fn view_states(views: &[ClaimView]) -> Vec<(Option<ClaimId>, ClaimState)> {
     };
     views
         .iter()
-        .map(|info| (Some(info.claim), state(info.state())))
+        .map(|info| (Some(info.claim), state(info.state)))
         .collect()
 }
 

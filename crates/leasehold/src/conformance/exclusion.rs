@@ -1,7 +1,7 @@
 //! Exclusion: one holder at a time, and the other claims are busy or queued.
 
 // An attempt is one claim. Each `expect_` method sends one request and checks its reply.
-// `expect_lost` sends a renewal, to check that a claim does not hold the lock. `store.world()` is
+// `expect_lost` sends a renewal, to check that a claim does not hold the lock. `store.runtime()` is
 // the runtime, with the clock and timers.
 
 use super::Store;
@@ -127,7 +127,7 @@ pub async fn never_two_hold_at_once_under_contention(store: &dyn Store) {
                 !is_held.swap(true, Ordering::SeqCst),
                 "two claims hold at once"
             );
-            store.world().sleep(Duration::from_millis(1)).await;
+            store.runtime().sleep(Duration::from_millis(1)).await;
             is_held.store(false, Ordering::SeqCst);
             attempt.expect_released().await;
             tokens.push(grant.token);

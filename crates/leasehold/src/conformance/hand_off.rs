@@ -62,11 +62,11 @@ pub async fn waiters_are_served_in_order_of_arrival(store: &dyn Store) {
     for _ in 0..8 {
         let client = TestClient::new(store).await;
         let mut waiter = client.attempt(&resource);
-        let sent = store.world().now();
+        let sent = store.runtime().now();
         let reply = waiter.send_claim(true).await;
 
         // A slow store keeps its queue short, so that the holder can renew.
-        let is_slow = store.world().now().since(sent) > Duration::from_millis(100);
+        let is_slow = store.runtime().now().since(sent) > Duration::from_millis(100);
         if matches!(reply, ClaimReply::Busy(_)) && is_slow && queue.len() >= 2 {
             break;
         }
@@ -129,13 +129,13 @@ pub async fn a_hand_off_lasts_the_full_ttl_once_renewed(store: &dyn Store) {
     holder.expect_granted().await;
 
     // Long enough for a slow machine, but the entry would expire before the second renewal below.
-    waiter.terms.place_life = SHORT_TTL * 5;
+    waiter.terms.entry_ttl = SHORT_TTL * 5;
     waiter.expect_queued().await;
     holder.expect_released().await;
     client.await_hand_off(&mut waiter).await;
 
     waiter.expect_renewed().await;
-    store.world().sleep(SHORT_TTL * 6).await;
+    store.runtime().sleep(SHORT_TTL * 6).await;
     waiter.expect_renewed().await;
     waiter.expect_released().await;
 }
@@ -181,7 +181,7 @@ pub async fn a_dead_waiter_is_passed_over(store: &dyn Store) {
     dead.expect_queued().await;
     next.expect_queued().await;
 
-    store.world().sleep(SHORT_TTL * 2).await;
+    store.runtime().sleep(SHORT_TTL * 2).await;
     holder.expect_released().await;
     client.await_hand_off(&mut next).await;
 
@@ -211,9 +211,9 @@ pub async fn a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank(stor
 
     let resource = unique_name(store);
     let holder = client.acquire(&resource).await;
-    let margin = long_terms().entry_ttl() - Duration::from_millis(200);
+    let margin = long_terms().entry_ttl - Duration::from_millis(200);
     let mut late = client.attempt(&resource).with(LeaseTerms {
-        place_margin: margin,
+        heartbeat_interval: margin,
         ..long_terms()
     });
     let mut second = client.attempt(&resource);
@@ -222,7 +222,7 @@ pub async fn a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank(stor
     late.expect_queued().await;
     second.expect_queued().await;
 
-    store.world().sleep(Duration::from_millis(400)).await;
+    store.runtime().sleep(Duration::from_millis(400)).await;
     holder.expect_released().await;
     client.await_hand_off(&mut second).await;
 
@@ -253,14 +253,14 @@ pub async fn a_waiter_that_was_passed_over_is_granted_by_its_next_ask(store: &dy
 
     let resource = unique_name(store);
     let holder = client.acquire(&resource).await;
-    let margin = long_terms().entry_ttl() - Duration::from_millis(200);
+    let margin = long_terms().entry_ttl - Duration::from_millis(200);
     let mut late = client.attempt(&resource).with(LeaseTerms {
-        place_margin: margin,
+        heartbeat_interval: margin,
         ..long_terms()
     });
     late.expect_queued().await;
 
-    store.world().sleep(Duration::from_millis(400)).await;
+    store.runtime().sleep(Duration::from_millis(400)).await;
     holder.expect_released().await;
     late.expect_lost().await;
 

@@ -78,7 +78,7 @@ pub async fn an_owners_repeat_gets_the_full_ttl(store: &dyn Store) {
 
     attempt.terms = long_terms();
     attempt.expect_granted().await;
-    store.world().sleep(SHORT_TTL * 2).await;
+    store.runtime().sleep(SHORT_TTL * 2).await;
     attempt.expect_renewed().await;
     attempt.expect_released().await;
 }
@@ -90,7 +90,7 @@ pub async fn an_owners_repeat_never_shortens_the_lease(store: &dyn Store) {
 
     attempt.terms = short_terms();
     attempt.expect_granted().await;
-    store.world().sleep(SHORT_TTL * 2).await;
+    store.runtime().sleep(SHORT_TTL * 2).await;
     attempt.terms = long_terms();
     attempt.expect_renewed().await;
     attempt.expect_released().await;
@@ -143,7 +143,7 @@ pub async fn a_waiters_repeat_never_shortens_its_place(store: &dyn Store) {
     let mut overtaken = waiter.delay_next_request().with(short_terms());
     waiter.expect_queued().await;
     overtaken.expect_queued().await;
-    store.world().sleep(SHORT_TTL * 2).await;
+    store.runtime().sleep(SHORT_TTL * 2).await;
 
     holder.expect_released().await;
     client.await_hand_off(&mut waiter).await;

@@ -2,7 +2,7 @@
 
 // An attempt is one claim. Each `expect_` method sends one request and checks its reply.
 // `renew_as(true)` detaches a hold, and `via` sends a claim's requests through another client.
-// `store.world()` is the runtime, `about` a claim's client info, and `entry_ttl` the lifetime of a
+// `store.runtime()` is the runtime, `about` a claim's client info, and `entry_ttl` the lifetime of a
 // queue entry.
 
 use super::Store;
@@ -34,7 +34,7 @@ pub async fn holders_and_waiters_are_shown_with_their_clients(store: &dyn Store)
     let third = TestClient::new(store).await;
     let resource = unique_name(store);
 
-    let start = store.world().now();
+    let start = store.runtime().now();
     let holder = first.acquire(&resource).await;
     let mut one = third.attempt(&resource);
     let mut other = second.attempt(&resource);
@@ -65,7 +65,7 @@ pub async fn holders_and_waiters_are_shown_with_their_clients(store: &dyn Store)
             .chain(&inspection.waiters)
             .all(|info| {
                 let claim = info.claim.expect("checked with the claims");
-                info.about == Some(client_info(claim.client()))
+                info.client_info == Some(client_info(claim.client()))
                     && info.since >= Some(Duration::from_millis(50))
             })
     };
@@ -77,7 +77,7 @@ pub async fn holders_and_waiters_are_shown_with_their_clients(store: &dyn Store)
     .await;
 
     let inspection = inspect().await;
-    let elapsed = store.world().now().since(start);
+    let elapsed = store.runtime().now().since(start);
     for info in inspection.holders.iter().chain(&inspection.waiters) {
         assert_plausible(info, elapsed);
     }
@@ -109,11 +109,11 @@ pub async fn a_watch_reports_each_change_of_holder(store: &dyn Store) {
             Err(error) if error.kind() == ErrorKind::Unsupported => {}
             Err(error) => panic!("{error:?}"),
         }
-        store.world().sleep(Duration::from_millis(20)).await;
+        store.runtime().sleep(Duration::from_millis(20)).await;
     };
 
     // So that the follower has usually subscribed by then.
-    let pause = || store.world().sleep(Duration::from_millis(300));
+    let pause = || store.runtime().sleep(Duration::from_millis(300));
 
     let mut holder = client.attempt(&resource);
     join(await_change(None), async {
@@ -151,7 +151,7 @@ fn assert_plausible(info: &ClaimInfo, elapsed: Duration) {
         "no claim may outlast the TTL, got {left:?}"
     );
     assert!(
-        left + elapsed + Duration::from_secs(1) >= long_terms().entry_ttl(),
+        left + elapsed + Duration::from_secs(1) >= long_terms().entry_ttl,
         "no claim may expire sooner than a queue entry, got {left:?}"
     );
 }

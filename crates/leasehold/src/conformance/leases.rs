@@ -15,7 +15,7 @@ pub async fn an_expired_hold_goes_to_the_waiter(store: &dyn Store) {
     let client = TestClient::new(store).await;
     let resource = unique_name(store);
     let mut dead = client.attempt(&resource).with(short_terms());
-    let sent = store.world().now();
+    let sent = store.runtime().now();
     let token = dead.expect_granted().await;
 
     let mut waiter = client.attempt(&resource);
@@ -53,7 +53,7 @@ pub async fn a_renewed_hold_outlives_its_ttl(store: &dyn Store) {
     let mut contender = client.attempt(&resource);
     for _ in 0..8 {
         contender.expect_busy().await;
-        store.world().sleep(SHORT_TTL / 4).await;
+        store.runtime().sleep(SHORT_TTL / 4).await;
     }
 
     holder.expect_renewed().await;
@@ -71,7 +71,7 @@ pub async fn a_late_renewal_is_lost_and_revives_nothing(store: &dyn Store) {
         .acquire()
         .await;
 
-    store.world().sleep(SHORT_TTL * 2).await;
+    store.runtime().sleep(SHORT_TTL * 2).await;
     dead.terms = long_terms();
     dead.expect_lost().await;
     dead.expect_lost().await;
@@ -91,7 +91,7 @@ pub async fn a_renewal_never_shortens_the_lease(store: &dyn Store) {
 
     holder.terms = short_terms();
     holder.expect_renewed().await;
-    store.world().sleep(SHORT_TTL * 2).await;
+    store.runtime().sleep(SHORT_TTL * 2).await;
     client.attempt(&resource).expect_busy().await;
     holder.expect_renewed().await;
     holder.expect_released().await;
@@ -119,7 +119,7 @@ pub async fn a_claim_after_its_own_expiry_is_a_new_grant_in_queue_order(store: &
     let first = dead.expect_granted().await;
 
     if !client.capabilities().queue {
-        store.world().sleep(SHORT_TTL * 2).await;
+        store.runtime().sleep(SHORT_TTL * 2).await;
         assert!(
             dead.expect_granted().await > first,
             "the new grant must have a larger token"
@@ -129,7 +129,7 @@ pub async fn a_claim_after_its_own_expiry_is_a_new_grant_in_queue_order(store: &
 
     let mut waiter = client.attempt(&resource);
     waiter.expect_queued_or_granted().await;
-    store.world().sleep(SHORT_TTL * 2).await;
+    store.runtime().sleep(SHORT_TTL * 2).await;
 
     dead.terms = long_terms();
     let reply = dead.send_claim(true).await;

@@ -14,7 +14,7 @@
 //! struct Fixture(MemoryStore, Runtime);
 //!
 //! impl Store for Fixture {
-//!     fn world(&self) -> &Runtime {
+//!     fn runtime(&self) -> &Runtime {
 //!         &self.1
 //!     }
 //!     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
@@ -74,7 +74,7 @@ pub type Suite = for<'a> fn(&'a dyn Store) -> Pin<Box<dyn Future<Output = ()> + 
 /// A store under test, and how to connect to it.
 pub trait Store: Send + Sync {
     /// Returns the source of time and randomness.
-    fn world(&self) -> &Runtime;
+    fn runtime(&self) -> &Runtime;
 
     /// Connects a new client to the store.
     ///
@@ -83,12 +83,6 @@ pub trait Store: Send + Sync {
 
     /// How long a suite waits for an expected event before it fails.
     fn timeout(&self) -> Duration {
-        self.patience()
-    }
-
-    /// The earlier name of `timeout`, which older fixtures override.
-    #[doc(hidden)]
-    fn patience(&self) -> Duration {
         Duration::from_secs(30)
     }
 

@@ -69,7 +69,7 @@ pub async fn strange_names_are_resources_of_their_own(store: &dyn Store) {
     let second = TestClient::new(store).await;
 
     // Both as a prefix and as a suffix: a store may interpret either end of a name.
-    let run_id = format!("{:016x}", store.world().random());
+    let run_id = format!("{:016x}", store.runtime().random());
     let names: Vec<ResourceName> = UNUSUAL_NAMES
         .iter()
         .flat_map(|part| {
@@ -123,7 +123,7 @@ pub async fn strange_names_are_resources_of_their_own(store: &dyn Store) {
 /// Names of maximum length are distinct even if only their last byte differs.
 pub async fn the_longest_names_are_told_apart(store: &dyn Store) {
     let client = TestClient::new(store).await;
-    let run_id = format!("{:016x}", store.world().random());
+    let run_id = format!("{:016x}", store.runtime().random());
     // 16 bytes of the id, 247 characters of two bytes, and a suffix of two make 512 bytes.
     let longest = |suffix: &str| name(&format!("{run_id}{}{suffix}", "é".repeat(247)));
     let one = longest("aa");
@@ -150,7 +150,7 @@ pub async fn strange_names_have_queues_of_their_own(store: &dyn Store) {
         return;
     };
 
-    let run_id = format!("{:016x}", store.world().random());
+    let run_id = format!("{:016x}", store.runtime().random());
     let mut waiting = Vec::new();
     for part in ["", "{a}", "a", ":queue", "*", "'", "☃"] {
         let resource = name(&format!("{run_id}{part}"));

@@ -89,7 +89,7 @@ pub async fn nobody_holds_beside_a_writer_or_a_mutex(store: &dyn Store) {
     for _ in 0..60 {
         // One random number makes all choices of a step: the client, whether to release a hold (one
         // time in three) or to claim, and which hold or kind of claim.
-        let random = store.world().random();
+        let random = store.runtime().random();
         let client = &clients[(random % 2) as usize];
         if (random / 2).is_multiple_of(3) && !held.is_empty() {
             let index = (random / 8) as usize % held.len();

@@ -26,7 +26,9 @@ impl Requester {
     /// # Errors
     /// Those of `open`.
     pub async fn open<F>(
-        (runtime, client, about): (&Runtime, u64, ClientInfo),
+        runtime: &Runtime,
+        client: u64,
+        client_info: ClientInfo,
         open: impl FnOnce(Context) -> F,
     ) -> Result<(Requester, UnboundedReceiver<Event>), Error>
     where
@@ -52,9 +54,9 @@ impl Requester {
         });
 
         let engine = open(Context {
-            world: runtime.clone(),
+            runtime: runtime.clone(),
             client,
-            about,
+            client_info,
             events,
         })
         .await?;

@@ -73,7 +73,7 @@ pub async fn a_revoked_hold_ends_with_its_old_lease(store: &dyn Store) {
         ..short_terms()
     });
 
-    let sent = store.world().now();
+    let sent = store.runtime().now();
     holder.expect_granted().await;
     holder.via(&operator).release(ReleaseMode::Revoke).await;
 

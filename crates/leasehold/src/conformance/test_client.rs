@@ -4,9 +4,8 @@
 //! unless a suite does it. An `Attempt` is one claim. Each of its `expect_` methods sends one
 //! request and panics on an unexpected reply.
 //!
-//! `store.world()` is the runtime, with the clock and randomness. A *place* is a waiter's queue
-//! entry: it lasts `entry_ttl` after each request, and is granted only with at least
-//! `heartbeat_interval` left. A *pushed* grant arrives as an event, and not in a reply.
+//! A *place* is a waiter's queue entry: it lasts `entry_ttl` after each request, and is granted only
+//! with at least `heartbeat_interval` left. A *pushed* grant arrives as an event, and not in a reply.
 
 use super::Requester;
 use super::Store;
@@ -32,8 +31,8 @@ pub(super) fn long_terms() -> LeaseTerms {
     LeaseTerms {
         ttl: second * 90,
         lock_delay: Duration::ZERO,
-        place_life: second * 60,
-        place_margin: second,
+        entry_ttl: second * 60,
+        heartbeat_interval: second,
     }
 }
 
@@ -42,8 +41,8 @@ pub(super) fn short_terms() -> LeaseTerms {
     LeaseTerms {
         ttl: SHORT_TTL,
         lock_delay: Duration::ZERO,
-        place_life: SHORT_TTL / 4 * 3,
-        place_margin: SHORT_TTL / 4,
+        entry_ttl: SHORT_TTL / 4 * 3,
+        heartbeat_interval: SHORT_TTL / 4,
     }
 }
 
@@ -64,12 +63,12 @@ pub(super) struct TestClient {
 impl TestClient {
     pub(super) async fn new(store: &dyn Store) -> TestClient {
         let timer = Timer {
-            runtime: store.world().clone(),
+            runtime: store.runtime().clone(),
             timeout: store.timeout(),
         };
         let id = timer.runtime.random();
         let open = |context| async { Ok(store.connect(context).await) };
-        let opened = Requester::open((&timer.runtime, id, client_info(id)), open).await;
+        let opened = Requester::open(&timer.runtime, id, client_info(id), open).await;
         let (engine, inbox) = opened.expect("the fixture connects or panics");
 
         TestClient {
@@ -487,7 +486,10 @@ impl Attempt {
 }
 
 pub(super) fn unique_name(store: &dyn Store) -> ResourceName {
-    name(&format!("conformance:{:016x}:run", store.world().random()))
+    name(&format!(
+        "conformance:{:016x}:run",
+        store.runtime().random()
+    ))
 }
 
 pub(super) fn name(text: &str) -> ResourceName {
@@ -523,13 +525,13 @@ pub(super) async fn assert_clean(store: &dyn Store, client: &TestClient, resourc
 
 pub(super) async fn eventually(store: &dyn Store, label: &str, condition: impl AsyncFn() -> bool) {
     let timeout = store.timeout();
-    let deadline = store.world().now() + store.timeout();
+    let deadline = store.runtime().now() + store.timeout();
     while !condition().await {
         assert!(
-            store.world().now() < deadline,
+            store.runtime().now() < deadline,
             "{label}: not within {timeout:?}"
         );
-        store.world().sleep(POLL_INTERVAL).await;
+        store.runtime().sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -537,7 +539,7 @@ pub(super) async fn eventually(store: &dyn Store, label: &str, condition: impl A
 pub(super) fn assert_elapsed(store: &dyn Store, sent: Instant, duration: Duration) {
     // Sound on any machine: the store's timer started after `sent` and fired before now. The margin
     // is for stores that count in milliseconds.
-    let waited = store.world().now().since(sent);
+    let waited = store.runtime().now().since(sent);
     assert!(
         waited + Duration::from_millis(20) >= duration,
         "others must wait for {duration:?}, but one was granted after {waited:?}"

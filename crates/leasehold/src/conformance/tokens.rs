@@ -88,7 +88,7 @@ pub async fn tokens_rise_after_an_expiry(store: &dyn Store) {
             .await,
     );
 
-    store.world().sleep(SHORT_TTL * 2).await;
+    store.runtime().sleep(SHORT_TTL * 2).await;
     let mut next = client.attempt(&resource);
     last.expect_larger(next.expect_granted().await);
     next.expect_released().await;

@@ -194,7 +194,7 @@ impl TestLock<'_> {
             _ => self.clients[client].semaphore(self.name, 3)?.permits(2),
         };
         let mut policy = HoldPolicy::with_ttl(self.ttl);
-        policy.set_max_heartbeat_interval(HEARTBEAT_INTERVAL);
+        policy.max_heartbeat_interval = HEARTBEAT_INTERVAL;
         Ok(lock.policy(policy))
     }
 

@@ -325,9 +325,9 @@ impl Driver {
             let event = LockEvent {
                 resource,
                 claim,
-                after: elapsed,
-                took: release_latency,
-                what: kind,
+                elapsed,
+                release_latency,
+                kind,
             };
 
             self.observers.report_capacity(event, self.runtime.now());

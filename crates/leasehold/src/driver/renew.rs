@@ -83,13 +83,12 @@ impl Driver {
     }
 }
 
-/// Returns the terms that a request carries. A *place* is a waiter's queue entry: it lasts
-/// `entry_ttl` after each request, and is granted only with at least `heartbeat_interval` left.
+/// Returns the terms that a request carries.
 pub(crate) fn lease_terms(policy: &HoldPolicy) -> LeaseTerms {
     LeaseTerms {
         ttl: policy.ttl,
         lock_delay: policy.lock_delay,
-        place_life: policy.entry_ttl(),
-        place_margin: policy.heartbeat_interval(),
+        entry_ttl: policy.entry_ttl(),
+        heartbeat_interval: policy.heartbeat_interval(),
     }
 }

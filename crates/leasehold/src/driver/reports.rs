@@ -60,9 +60,9 @@ impl QueueStep<'_> {
         self.driver.observers.report(LockEvent {
             resource: resource.clone(),
             claim,
-            after: elapsed,
-            took: release_latency,
-            what: kind,
+            elapsed,
+            release_latency,
+            kind,
         });
     }
 }

@@ -113,7 +113,7 @@ impl Driver {
     /// The longer a lock has not changed, the less often it is polled.
     fn poll_interval(&self, unchanged_for: Duration) -> Duration {
         // Stores that charge per request also have a longer heartbeat interval.
-        if self.engine.capabilities().max_heartbeat_interval()
+        if self.engine.capabilities().max_heartbeat_interval
             > HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL
         {
             return COSTLY_POLL_INTERVAL;

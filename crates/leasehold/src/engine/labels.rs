@@ -131,7 +131,7 @@ fn to_ascii_json(text: &str) -> Option<String> {
 #[derive(Clone, Debug, serde::Deserialize)]
 pub(crate) struct StoredClient {
     #[serde(flatten)]
-    about: ClientInfo,
+    client_info: ClientInfo,
     #[serde(default)]
     labels: HashMap<String, String>,
     /// The [mark](super::overload_marks) in a lock's record.
@@ -165,8 +165,8 @@ impl StoredClient {
     pub(crate) fn info_for_claim(&self, claim: ClaimId) -> ClientInfo {
         let claim_label = self.labels.get(&format!("{:016x}", claim.serial()));
         ClientInfo {
-            label: claim_label.or(self.about.label.as_ref()).cloned(),
-            ..self.about.clone()
+            label: claim_label.or(self.client_info.label.as_ref()).cloned(),
+            ..self.client_info.clone()
         }
     }
 }

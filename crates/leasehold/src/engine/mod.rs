@@ -31,9 +31,6 @@ pub use leasehold_core::{
     ResourceName, Token, access, table,
 };
 
-#[doc(hidden)]
-pub use EngineFuture as Answer;
-
 /// The future of a call that belongs to no claim.
 pub type EngineFuture<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'static>>;
 
@@ -310,24 +307,13 @@ pub struct Capabilities {
     pub durability: bool,
     /// The record of a lock stays in the store forever, also while the lock is free.
     pub keeps_free_locks: bool,
-    /// The value of `max_heartbeat_interval`, under its earlier name.
-    #[doc(hidden)]
-    pub longest_beat: Duration,
+    /// The default maximum heartbeat interval of a waiter. Longer where requests cost money.
+    pub max_heartbeat_interval: Duration,
     /// The replicas for which a lock waits unless it has a durability of its own.
     pub(crate) url_replicas: Option<UrlReplicas>,
 }
 
 impl Capabilities {
-    /// The default maximum heartbeat interval of a waiter. Longer where requests cost money.
-    pub fn max_heartbeat_interval(&self) -> Duration {
-        self.longest_beat
-    }
-
-    /// Sets [`Capabilities::max_heartbeat_interval`].
-    pub fn set_max_heartbeat_interval(&mut self, interval: Duration) {
-        self.longest_beat = interval;
-    }
-
     /// Returns capabilities in which only `detached_holds` is true.
     pub const fn new(name: &'static str, reach: Reach) -> Capabilities {
         Capabilities {
@@ -342,7 +328,7 @@ impl Capabilities {
             detached_holds: true,
             durability: false,
             keeps_free_locks: false,
-            longest_beat: HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL,
+            max_heartbeat_interval: HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL,
             url_replicas: None,
         }
     }
@@ -490,28 +476,14 @@ impl ClientInfo {
 /// The parameters that the library passes to an engine when it opens it.
 #[derive(Clone, Debug)]
 pub struct Context {
-    /// The value of `runtime`, under its earlier name.
-    #[doc(hidden)]
-    pub world: Runtime,
+    /// Clock, timers, threads and randomness.
+    pub runtime: Runtime,
     /// The client id, which forms half of each of its claim ids.
     pub client: u64,
-    /// The value of `client_info`, under its earlier name.
-    #[doc(hidden)]
-    pub about: ClientInfo,
+    /// The client info that `list` and `inspect` show.
+    pub client_info: ClientInfo,
     /// The sender for the engine's events.
     pub events: EventSender,
-}
-
-impl Context {
-    /// Clock, timers, threads and randomness.
-    pub fn runtime(&self) -> &Runtime {
-        &self.world
-    }
-
-    /// The client info that `list` and `inspect` show.
-    pub fn client_info(&self) -> &ClientInfo {
-        &self.about
-    }
 }
 
 /// A snapshot of the holders and waiters of a resource.
@@ -588,9 +560,8 @@ pub struct ClaimInfo {
     pub since: Option<Duration>,
     /// The remaining time of its lease or queue entry; `None` if it never expires.
     pub lease_left: Option<Duration>,
-    /// The value of `client_info`, under its earlier name.
-    #[doc(hidden)]
-    pub about: Option<ClientInfo>,
+    /// Its client, if the store knows.
+    pub client_info: Option<ClientInfo>,
     /// Its state: live, detached, in cooldown, revoked or unreachable.
     pub state: ClaimState,
 }
@@ -598,20 +569,12 @@ pub struct ClaimInfo {
 impl ClaimInfo {
     /// Its client, if the store knows.
     pub fn client_info(&self) -> Option<&ClientInfo> {
-        self.about.as_ref()
-    }
-
-    /// Sets its client.
-    pub fn with_client_info(self, client_info: ClientInfo) -> ClaimInfo {
-        ClaimInfo {
-            about: Some(client_info),
-            ..self
-        }
+        self.client_info.as_ref()
     }
 
     /// Describes a holder or waiter of a [`Record`](leasehold_core::table::Record).
     pub fn new(view: &ClaimView, client_info: Option<ClientInfo>) -> ClaimInfo {
-        let state = match view.state() {
+        let state = match view.state {
             HoldState::Live => ClaimState::Live,
             HoldState::Detached => ClaimState::Detached,
             HoldState::Cooldown => ClaimState::Cooldown,
@@ -627,7 +590,7 @@ impl ClaimInfo {
             token: view.token,
             since,
             lease_left,
-            about: client_info,
+            client_info,
             state,
         }
     }
@@ -644,29 +607,9 @@ pub enum ClaimState {
     /// A hold that outlives its client, and is renewed or released by its claim id.
     Detached,
     /// The holder is gone, but the lock cannot be acquired yet (`min_hold`, `lock_delay`).
-    #[serde(alias = "ghost")]
     Cooldown,
     /// An operator revoked the hold. It remains until its holder releases it or its lease expires.
     Revoked,
     /// The lock's server is unreachable. The data is what the claim's client last registered.
     Unreachable,
 }
-
-impl ClaimState {
-    #[doc(hidden)]
-    #[allow(non_upper_case_globals)]
-    #[deprecated = "renamed to ClaimState::Cooldown"]
-    pub const Ghost: ClaimState = ClaimState::Cooldown;
-}
-
-#[doc(hidden)]
-#[deprecated = "renamed to ClientInfo"]
-pub type About = ClientInfo;
-
-#[doc(hidden)]
-#[deprecated = "renamed to ClaimInfo"]
-pub type Party = ClaimInfo;
-
-#[doc(hidden)]
-#[deprecated = "renamed to ClaimState"]
-pub type PartyState = ClaimState;

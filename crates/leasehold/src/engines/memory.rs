@@ -88,9 +88,9 @@ impl MemoryStore {
     /// Creates a client of this store.
     pub fn engine(&self, context: Context) -> Arc<dyn Engine> {
         let Context {
-            world: runtime,
+            runtime,
             client,
-            about: info,
+            client_info: info,
             events,
         } = context;
 
@@ -478,7 +478,7 @@ mod tests {
 
     fn open(store: &MemoryStore, client: u64, pid: u32) -> (Requester, UnboundedReceiver<Event>) {
         let runtime = Runtime::with_thread("memory").unwrap();
-        let opened = Requester::open((&runtime, client, client_info(pid)), async |context| {
+        let opened = Requester::open(&runtime, client, client_info(pid), async |context| {
             Ok(store.engine(context))
         });
         opened
@@ -497,13 +497,13 @@ mod tests {
 
     fn terms() -> LeaseTerms {
         let policy = HoldPolicy::default();
-        let place_life = policy.entry_ttl();
-        let place_margin = policy.heartbeat_interval();
+        let entry_ttl = policy.entry_ttl();
+        let heartbeat_interval = policy.heartbeat_interval();
         LeaseTerms {
             ttl: policy.ttl,
             lock_delay: Duration::ZERO,
-            place_life,
-            place_margin,
+            entry_ttl,
+            heartbeat_interval,
         }
     }
 
@@ -584,9 +584,9 @@ mod tests {
             let events = EventSender::new(move |_| clone.fail(None));
             let runtime = Runtime::with_thread("memory").unwrap();
             let context = Context {
-                world: runtime,
+                runtime,
                 client: CLIENT,
-                about: client_info(1),
+                client_info: client_info(1),
                 events,
             };
             let engine = store.engine(context);
@@ -683,7 +683,7 @@ mod tests {
             poll_once(other.inspect(name(), Instant::FAR))
                 .unwrap()
                 .holders[0]
-                .about
+                .client_info
                 .as_ref()
                 .unwrap()
                 .pid,
@@ -708,7 +708,7 @@ mod tests {
                 ttl: Duration::from_nanos(1),
                 ..terms()
             };
-            terms.place_life = terms.ttl;
+            terms.entry_ttl = terms.ttl;
             let options = ClaimOptions {
                 no: ReqNo(1),
                 first: true,

@@ -89,8 +89,8 @@ fn serialize_lines<S: Serializer>(lines: &[LineEdit], serializer: S) -> Result<S
         let durations = [
             terms.ttl,
             terms.lock_delay,
-            terms.entry_ttl(),
-            terms.heartbeat_interval(),
+            terms.entry_ttl,
+            terms.heartbeat_interval,
         ];
         (
             line.action.as_str(),
@@ -109,7 +109,7 @@ fn deserialize_lines<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Vec<Lin
     let mut lines = Vec::new();
     for (action, claim, permits, number, durations) in Vec::<Fields>::deserialize(deserializer)? {
         let mut actions = [Join, Try, Repeat, Renew, Leave].into_iter();
-        let [ttl, lock_delay, place_life, place_margin] = durations;
+        let [ttl, lock_delay, entry_ttl, heartbeat_interval] = durations;
         lines.push(LineEdit {
             action: actions
                 .find(|known| known.as_str() == action)
@@ -120,8 +120,8 @@ fn deserialize_lines<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Vec<Lin
             terms: LeaseTerms {
                 ttl,
                 lock_delay,
-                place_life,
-                place_margin,
+                entry_ttl,
+                heartbeat_interval,
             },
         });
     }
@@ -162,7 +162,7 @@ pub struct Row {
 
 /// Connects to `simulated://NAME`.
 pub(crate) async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
-    let claims = Claims::new(context.events.clone(), context.runtime());
+    let claims = Claims::new(context.events.clone(), &context.runtime);
     let opener = |listener| {
         Arc::new(SimulatedOpener {
             url: url.into(),
@@ -175,7 +175,7 @@ pub(crate) async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engin
     let batcher = Batcher::new(
         opener(Some(context.client)),
         opener(None),
-        context.runtime(),
+        &context.runtime,
         &claims,
     );
     batcher.link().session().await?;

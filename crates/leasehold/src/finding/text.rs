@@ -3,9 +3,6 @@
 use crate::url::Url;
 use std::time::Duration;
 
-// The earlier name.
-pub use format_duration as humane;
-
 /// Formats a duration: 340ms, 12s, 3m 5s, 2h 1m.
 pub fn format_duration(duration: Duration) -> String {
     let seconds = duration.as_secs();

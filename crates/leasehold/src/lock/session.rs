@@ -94,9 +94,7 @@ impl ClientSession {
 
     pub(crate) fn default_spec(&self, resource: ResourceName, permits: PermitRequest) -> LockSpec {
         let mut policy = HoldPolicy::default();
-        policy.set_max_heartbeat_interval(
-            self.driver.engine().capabilities().max_heartbeat_interval(),
-        );
+        policy.max_heartbeat_interval = self.driver.engine().capabilities().max_heartbeat_interval;
 
         LockSpec {
             resource,

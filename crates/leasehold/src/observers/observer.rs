@@ -17,10 +17,7 @@ use std::time::Duration;
 /// with a new claim, so the events of one attempt can have different claim ids.
 pub trait Observer: Send + Sync {
     /// Receives one event.
-    fn on_event(&self, event: &LockEvent) {
-        #[allow(deprecated)]
-        self.saw(event);
-    }
+    fn on_event(&self, event: &LockEvent);
 
     /// Returns true if [`Observer::on_event`] must be called inline, on the thread that causes the
     /// event. That thread may drive all locks. The client reads this once, when it connects.
@@ -30,25 +27,12 @@ pub trait Observer: Send + Sync {
     /// client wait. Several threads may call it concurrently. The events of one claim arrive in
     /// order.
     fn is_inline(&self) -> bool {
-        #[allow(deprecated)]
-        self.is_prompt()
+        false
     }
 
     /// Returns true if the client should create the spans `leasehold.acquire` and `leasehold.hold`
     /// (feature `tracing`). The client reads this once, when it connects.
     fn wants_spans(&self) -> bool {
-        false
-    }
-
-    // Observers that were written for 0.2.0 implement these two, so the defaults of `on_event` and
-    // `is_inline` call them.
-    #[doc(hidden)]
-    #[deprecated = "renamed to on_event; a call of saw does not reach an on_event"]
-    fn saw(&self, _: &LockEvent) {}
-
-    #[doc(hidden)]
-    #[deprecated = "renamed to is_inline"]
-    fn is_prompt(&self) -> bool {
         false
     }
 }
@@ -61,31 +45,27 @@ pub struct LockEvent {
     pub resource: ResourceName,
     /// The claim id.
     pub claim: ClaimId,
-    // The values of `elapsed`, `release_latency` and `kind`, under their earlier names.
-    #[doc(hidden)]
-    pub after: Duration,
-    #[doc(hidden)]
-    pub took: Option<Duration>,
-    #[doc(hidden)]
-    pub what: EventKind,
+    pub(crate) elapsed: Duration,
+    pub(crate) release_latency: Option<Duration>,
+    pub(crate) kind: EventKind,
 }
 
 impl LockEvent {
     /// The time since the attempt began. For events after the grant, the hold time up to the
     /// release.
     pub fn elapsed(&self) -> Duration {
-        self.after
+        self.elapsed
     }
 
     /// The latency of the release. `None` if the lock was handed off to another task of this client
     /// without a request, and for all events except [`EventKind::Released`].
     pub fn release_latency(&self) -> Option<Duration> {
-        self.took
+        self.release_latency
     }
 
     /// What happened.
     pub fn kind(&self) -> &EventKind {
-        &self.what
+        &self.kind
     }
 }
 

@@ -35,11 +35,6 @@ macro_rules! log_event {
 }
 
 impl Observer for Tracing {
-    // The earlier name of `on_event`. An observer that wraps this one may still call it.
-    fn saw(&self, event: &LockEvent) {
-        self.on_event(event);
-    }
-
     fn wants_spans(&self) -> bool {
         true
     }

@@ -52,9 +52,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::runtime::{Builder, Handle, Id};
 use tokio::sync::Notify;
 
-#[doc(hidden)]
-pub use Runtime as World;
-
 pub(crate) type StdInstant = std::time::Instant;
 
 /// Tokio's code for a task is compiled once for each type of future, so all tasks have this type.

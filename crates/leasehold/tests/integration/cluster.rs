@@ -333,7 +333,7 @@ struct Fixture<'a> {
 
 #[cfg(feature = "conformance")]
 impl leasehold::conformance::Store for Fixture<'_> {
-    fn world(&self) -> &leasehold::runtime::Runtime {
+    fn runtime(&self) -> &leasehold::runtime::Runtime {
         &self.runtime
     }
 

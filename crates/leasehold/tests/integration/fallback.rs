@@ -325,9 +325,9 @@ async fn exhaust_switches(database: &MemoryStore) {
     let info = ClientInfo::this_process(None);
     let events = EventSender::new(|_| {});
     let engine = database.engine(Context {
-        world: runtime.clone(),
+        runtime: runtime.clone(),
         client: 1,
-        about: info,
+        client_info: info,
         events,
     });
     let send = async |number: u64, operation: AccessOperation| {
@@ -337,7 +337,7 @@ async fn exhaust_switches(database: &MemoryStore) {
             client: 1,
             number,
             first,
-            wish: operation,
+            operation,
             span: TTL,
             history,
         };

@@ -47,7 +47,7 @@ async fn assert_few_round_trips(proxy: &Proxy, url: &str) {
     let client = Client::connect(url).await.unwrap();
     // After a probe that times out, the set would take its locks one by one.
     let mut policy = HoldPolicy::with_ttl(MAX_WAIT * 10);
-    policy.set_max_heartbeat_interval(MAX_WAIT);
+    policy.max_heartbeat_interval = MAX_WAIT;
     let set = set_of(&client, 100).with(|lock| lock.policy(policy));
     // This opens all of the client's connections.
     set.acquire().await.unwrap().release().await.unwrap();

@@ -199,7 +199,7 @@ fn registry_entry_takes_at_most_130_bytes() {
         let client = ClientRegistry {
             client: 7,
             life: Duration::from_secs(60),
-            about: "{}",
+            client_info: "{}",
         };
         let call = registry(&space, client, &[], &changes);
         let mut eval = cmd("EVAL");

@@ -470,7 +470,7 @@ async fn overlapping_lock_sets_do_not_deadlock() {
 async fn next_label(leaders: &mut leasehold::LeaderChanges) -> String {
     loop {
         let leader = timeout(MAX_WAIT, leaders.next()).await.unwrap().unwrap();
-        if let Some(label) = leader.and_then(|leader| leader.about?.label) {
+        if let Some(label) = leader.and_then(|leader| leader.client_info?.label) {
             return label;
         }
     }
@@ -567,7 +567,7 @@ struct CostlyEngine {
 impl Engine for CostlyEngine {
     fn capabilities(&self) -> Capabilities {
         let mut capabilities = self.inner.capabilities();
-        capabilities.set_max_heartbeat_interval(Duration::from_secs(10));
+        capabilities.max_heartbeat_interval = Duration::from_secs(10);
         capabilities
     }
 

@@ -7,7 +7,7 @@ use crate::support::redlock::{self, Servers};
 use crate::support::stopwatch::Stopwatch;
 use leasehold::conformance::cooldowns;
 use leasehold::engine::{ClientInfo, Context, Engine, EventSender, Operation, Reply, Request};
-use leasehold::engines::redis::quorum::RedlockEngine;
+use leasehold::engines::redis::redlock::RedlockEngine;
 use leasehold::runtime::Runtime;
 use leasehold::{ClaimId, Client, Error, ErrorKind, GuardState, Mutex, Released};
 use leasehold_core::{ClaimOptions, PermitRequest, ReqNo};
@@ -582,8 +582,8 @@ async fn permits_are_rejected_with_reason() {
     };
     let context = Context {
         client: runtime.random(),
-        world: runtime,
-        about: info,
+        runtime,
+        client_info: info,
         events: EventSender::new(|_| {}),
     };
     let engine = RedlockEngine::connect(&servers.url(SHORT_MAX_TTL), context)

@@ -124,7 +124,7 @@ async fn set_waits_for_no_slot_after_its_timeout() {
     let client = connect(&store).await;
     // With these, a non-blocking acquire would wait for its slot for ten minutes.
     let mut policy = HoldPolicy::with_ttl(Duration::from_secs(3600));
-    policy.set_max_heartbeat_interval(Duration::from_secs(600));
+    policy.max_heartbeat_interval = Duration::from_secs(600);
     let idle_client = connect(&MemoryStore::new()).await;
     let locks = [idle_client.mutex("a"), client.mutex("b")];
     let set = LockSet::new(locks.map(|lock| lock.unwrap().policy(policy))).unwrap();

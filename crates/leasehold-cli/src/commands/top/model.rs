@@ -409,7 +409,7 @@ mod tests {
 
     fn lock(name: &str, age: u64, waiters: usize) -> Inspection {
         let mut holder = claim(1, age, age * 1000, 0);
-        holder.about = Some(ClientInfo {
+        holder.client_info = Some(ClientInfo {
             host: "Host-7".into(),
             pid: 7,
             program: "p".into(),

@@ -440,7 +440,7 @@ mod tests {
         info.token = Token::new(0, 1_764_000_000_000_042);
         let host = "h\u{1b}[31m".into();
         let label = Some("l\n".into());
-        info.about = Some(ClientInfo {
+        info.client_info = Some(ClientInfo {
             host,
             pid: 7,
             program: "p".into(),

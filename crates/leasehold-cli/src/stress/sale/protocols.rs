@@ -12,7 +12,7 @@ use crate::output::fault::Fault;
 use crate::output::view::millis;
 use crate::store::Store;
 use crate::store::client::disconnect;
-use leasehold::engines::redis::quorum::servers as servers_of;
+use leasehold::engines::redis::redlock::servers as servers_of;
 use leasehold::{Client, Guard, Instant, Mutex};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, ErrorKind, RedisError, ServerErrorKind, cmd};

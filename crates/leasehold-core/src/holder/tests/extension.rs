@@ -26,7 +26,7 @@ fn only_a_recent_extension_replaces_the_renewal() {
         let mut sim = next_in_line(TimedHolder::waiting());
         let extension = sim.request();
         let deadline = Timing::default().deadline(sim.now, TTL);
-        assert_eq!(sim.holder.terms_of(extension.no).entry_ttl(), TTL);
+        assert_eq!(sim.holder.terms_of(extension.no).entry_ttl, TTL);
 
         sim.advance(age);
         push_grant(&mut sim, extension.no);

@@ -82,14 +82,14 @@ pub(crate) async fn connect_as(
     credentials: CredentialSource,
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
-    let claims = Claims::new(context.events.clone(), context.runtime());
+    let claims = Claims::new(context.events.clone(), &context.runtime);
     let tag_error = |error: Error| error.with_engine(NAME);
     let (opener, prefix) = parse_url(url, credentials, &context, &claims).map_err(tag_error)?;
 
-    let link = Link::new(Arc::new(opener), context.runtime(), claims.clone());
+    let link = Link::new(Arc::new(opener), &context.runtime, claims.clone());
     link.session().await.map_err(tag_error)?;
 
-    let runtime = context.runtime().clone();
+    let runtime = context.runtime.clone();
     let leases = LeaseTracker::default();
     let lease_cache = Mutex::default();
     let client = context.client;
@@ -125,7 +125,7 @@ fn parse_url(
         claims: claims.clone(),
     };
     Ok((
-        EtcdOpener::new(&parsed, credentials, inbox, context.runtime())?,
+        EtcdOpener::new(&parsed, credentials, inbox, &context.runtime)?,
         prefix,
     ))
 }
@@ -137,7 +137,7 @@ pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error>
         url,
         CredentialSource::default(),
         context,
-        &Claims::new(context.events.clone(), context.runtime()),
+        &Claims::new(context.events.clone(), &context.runtime),
     )?;
     Ok(format!(
         "{} {prefix}",

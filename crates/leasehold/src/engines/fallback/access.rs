@@ -184,8 +184,8 @@ impl Shared {
         Next::Send(request)
     }
 
-    /// Builds a request to the database. `wish` is the operation, and `span` the duration of the
-    /// lease. The database's engine fills in `history`, with which it detects its own failover.
+    /// Builds a request to the database. `span` is the duration of the lease. The database's engine
+    /// fills in `history`, with which it detects its own failover.
     fn access_request(&self, number: u64, op: AccessOperation) -> AccessRequest {
         let first = Arc::clone(&self.params.first_name);
         let span = self.params.timeouts.access_lease;
@@ -196,7 +196,7 @@ impl Shared {
             client,
             number,
             first,
-            wish: op,
+            operation: op,
             span,
             history,
         }
@@ -281,7 +281,7 @@ impl Shared {
             );
             self.schedule_failback(&mut state, reply);
             // After any reply but a grant, the database has no access lease of this process.
-            match request.operation() {
+            match request.operation {
                 _ if reply.granted => due = now + timeouts.renew_interval(),
                 AccessOperation::Leave => {
                     state.registered_until = now;
@@ -325,7 +325,7 @@ impl Shared {
             return Err(Error::unanswered());
         };
 
-        let linger = if request.operation() == AccessOperation::Leave {
+        let linger = if request.operation == AccessOperation::Leave {
             self.linger_request()
         } else {
             None

@@ -172,8 +172,8 @@ impl Shared {
         let terms = LeaseTerms {
             ttl: PROBE_TIMEOUT,
             lock_delay: Duration::ZERO,
-            place_life: PROBE_TIMEOUT,
-            place_margin: PROBE_TIMEOUT,
+            entry_ttl: PROBE_TIMEOUT,
+            heartbeat_interval: PROBE_TIMEOUT,
         };
         let acquire = Operation::Claim(ClaimOptions {
             no: ReqNo(1),

@@ -106,7 +106,7 @@ impl FallbackEngine {
         context: Context,
         open_second: impl FnOnce(Context) -> EngineFuture<Arc<dyn Engine>>,
     ) -> Result<Arc<dyn Engine>, Error> {
-        let now = context.runtime().now();
+        let now = context.runtime.now();
         let state = State {
             lease: AccessLease::default(),
             health: Health::Up,
@@ -209,9 +209,9 @@ impl Engine for FallbackEngine {
             one_token_order: first.one_token_order && second.one_token_order,
             // A hold depends on the access lease of its process, so it cannot outlive that process.
             detached_holds: false,
-            longest_beat: first
-                .max_heartbeat_interval()
-                .max(second.max_heartbeat_interval()),
+            max_heartbeat_interval: first
+                .max_heartbeat_interval
+                .max(second.max_heartbeat_interval),
         }
     }
 
@@ -440,7 +440,7 @@ impl Shared {
     }
 
     fn runtime(&self) -> &Runtime {
-        self.context.runtime()
+        &self.context.runtime
     }
 
     fn store(&self, which: WhichStore) -> Option<&Arc<dyn Engine>> {
@@ -510,9 +510,9 @@ impl Shared {
         let sent = SentClaim {
             store: access.store,
             epoch: access.epoch,
-            entry_ttl: request.terms.entry_ttl(),
+            entry_ttl: request.terms.entry_ttl,
             may_hold_until: now,
-            grantable_until: Some(now + request.terms.entry_ttl()),
+            grantable_until: Some(now + request.terms.entry_ttl),
         };
 
         // A claim never moves to another store or epoch, so the driver must make a new one.
@@ -527,7 +527,7 @@ impl Shared {
         // A grant from the queue lasts as long as the queue entry would have: `entry_ttl` from
         // this request. Such a lease is not shortened afterwards, so the access lease must cover
         // all of it now.
-        let too_short = access.end.since(now) < request.terms.entry_ttl();
+        let too_short = access.end.since(now) < request.terms.entry_ttl;
         let store_is_down = access.store == WhichStore::First && state.health.is_down();
         if too_short || self.is_failing_back(state, now) || store_is_down {
             return Route::NoAccess;

@@ -68,9 +68,9 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     let cluster = Cluster::find(&address).map_err(tag_error)?;
 
     let shared = Arc::new(Namespace {
-        api: Api::new(cluster, context.runtime()).map_err(tag_error)?,
+        api: Api::new(cluster, &context.runtime).map_err(tag_error)?,
         lease_names: address.lease_names,
-        runtime: context.runtime().clone(),
+        runtime: context.runtime.clone(),
         leases: LeaseTracker::default(),
         clock: StoreClock::default(),
         has_timestamps: OnceLock::new(),
@@ -82,13 +82,13 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     let read_only = context.events.is_read_only();
     let watched = Arc::clone(&shared);
     let is_slow = move || watched.api.http.had_slow_lookup();
-    http::open(context.runtime(), is_slow, async move {
+    http::open(&context.runtime, is_slow, async move {
         check_access(&cloned.api, read_only).await
     })
     .await
     .map_err(|error| tag_error(error.with_server(shared.api.authority())))?;
 
-    let claims = Claims::new(context.events.clone(), context.runtime());
+    let claims = Claims::new(context.events.clone(), &context.runtime);
     Ok(RecordEngine::start(Kubernetes { shared }, &context, claims))
 }
 

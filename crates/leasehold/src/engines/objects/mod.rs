@@ -65,13 +65,13 @@ const NAME: &str = "objects";
 /// If the future is dropped, its requests stop within 30 s.
 pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     let tag_error = |error: Error| error.with_engine(NAME);
-    let bucket = Bucket::new(url, context.runtime()).map_err(tag_error)?;
+    let bucket = Bucket::new(url, &context.runtime).map_err(tag_error)?;
 
-    let probe = bucket.probe(context.runtime());
+    let probe = bucket.probe(&context.runtime);
     let http = Arc::clone(&bucket.http);
     let read_only = context.events.is_read_only();
     let etags = http::open(
-        context.runtime(),
+        &context.runtime,
         move || http.has_responded() || http.had_slow_lookup(),
         async move {
             if read_only {
@@ -88,7 +88,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     });
     let etags = etags.map_err(tag_error)?;
 
-    let runtime = context.runtime().clone();
+    let runtime = context.runtime.clone();
     let (leases, clock, versions) = Default::default();
     let objects = Objects {
         bucket,
@@ -100,7 +100,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
         versions,
     };
 
-    let claims = Claims::new(context.events.clone(), context.runtime());
+    let claims = Claims::new(context.events.clone(), &context.runtime);
     Ok(RecordEngine::start(objects, &context, claims))
 }
 

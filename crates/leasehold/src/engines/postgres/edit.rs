@@ -37,8 +37,8 @@ impl PgOpener {
             &column(edit, start_of),
             &column(edit, |line| i64::from(line.no.0)),
             &column(edit, |line| micros(line.terms.ttl)),
-            &column(edit, |line| micros(line.terms.entry_ttl())),
-            &column(edit, |line| micros(line.terms.heartbeat_interval())),
+            &column(edit, |line| micros(line.terms.entry_ttl)),
+            &column(edit, |line| micros(line.terms.heartbeat_interval)),
             &column(edit, |line| micros(line.terms.lock_delay)),
         ];
 

@@ -82,7 +82,7 @@ async fn open_store(
     target.credentials = credentials;
     let target = Arc::new(target);
 
-    let claims = Claims::new(context.events.clone(), context.runtime());
+    let claims = Claims::new(context.events.clone(), &context.runtime);
     let is_direct = Arc::new(AtomicBool::new(false));
     let cancelled_commits = Arc::new(AtomicU64::new(0));
     let opener = |listens| {
@@ -90,7 +90,7 @@ async fn open_store(
         let claims = claims.clone();
         let is_direct = Arc::clone(&is_direct);
         let client = context.client;
-        let runtime = context.runtime().clone();
+        let runtime = context.runtime.clone();
         let (schemas, created) = Default::default();
         Arc::new(PgOpener {
             target,
@@ -108,7 +108,7 @@ async fn open_store(
     };
 
     let store = Postgres {
-        batcher: Batcher::new(opener(true), opener(false), context.runtime(), &claims),
+        batcher: Batcher::new(opener(true), opener(false), &context.runtime, &claims),
     };
     store
         .batcher

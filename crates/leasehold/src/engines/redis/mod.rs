@@ -9,7 +9,6 @@ mod lock;
 pub mod redlock;
 mod transport;
 
-pub use redlock as quorum;
 pub use transport::config::RedisOptions;
 pub use transport::socket::Stream;
 

@@ -64,7 +64,7 @@ impl SqliteEngine {
         if context.events.is_read_only() {
             return Ok(Arc::new(reader::ReadOnlyEngine::open(
                 Config::parse(url)?,
-                context.runtime(),
+                &context.runtime,
             )?));
         }
 

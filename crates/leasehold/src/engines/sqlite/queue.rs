@@ -248,8 +248,8 @@ mod tests {
         let terms = LeaseTerms {
             ttl: second,
             lock_delay: second,
-            place_life: second,
-            place_margin: second,
+            entry_ttl: second,
+            heartbeat_interval: second,
         };
 
         for (serial, operation) in requests {

@@ -163,7 +163,7 @@ impl Transaction<'_> {
                 .iter()
                 .map(|row| to_hold_entry(row, local))
                 .collect(),
-            places: waiters
+            queue: waiters
                 .rows
                 .iter()
                 .map(|row| to_queue_entry(row, capacity, local))
@@ -238,7 +238,7 @@ impl Transaction<'_> {
                 claim: new.claim,
                 permits,
                 capacity,
-                state: new.state(),
+                state: new.state,
                 since: origin.to_row_time(self.local.now, self.local),
                 expires_at: origin.to_row_time(instant_nanos(new.lease_end), self.local),
                 ttl: instant_nanos(new.lease_end) - self.local.now,
@@ -264,7 +264,7 @@ impl Transaction<'_> {
     fn updated_holder(&self, row: &HolderRow, new: &HoldEntry, capacity: u32) -> HolderRow {
         let permits = new.permits;
         let token = new.token;
-        let state = new.state();
+        let state = new.state;
         let mut row = HolderRow {
             permits,
             capacity,
@@ -299,9 +299,9 @@ impl Transaction<'_> {
         // read-write lock's permits. Those are stored *hidden*: in a form that such a version reads
         // as a request for all permits.
         let hides_note = record.hides_note();
-        for (row, old) in lock.waiters.rows.iter().zip(lock.record.queue()) {
+        for (row, old) in lock.waiters.rows.iter().zip(&lock.record.queue) {
             let is_same = |new: &&QueueEntry| (new.claim, new.since) == (old.claim, old.since);
-            let Some(new) = record.queue().get(paired).filter(is_same) else {
+            let Some(new) = record.queue.get(paired).filter(is_same) else {
                 self.rows.delete_waiter(row)?;
                 continue;
             };
@@ -325,7 +325,7 @@ impl Transaction<'_> {
         }
 
         // The remaining entries are new, and join the end of the whole queue, not of the window.
-        for (new, arrival) in record.queue()[paired..]
+        for (new, arrival) in record.queue[paired..]
             .iter()
             .zip(lock.waiters.last_arrival + 1..)
         {
@@ -450,7 +450,7 @@ fn to_hold_entry(row: &HolderRow, local: LocalClient<'_>) -> HoldEntry {
         since: local_instant(row.since),
         lease_end,
         lock_delay,
-        standing: row.state,
+        state: row.state,
         changes: 0,
     }
 }
@@ -472,7 +472,8 @@ fn to_queue_entry(row: &WaiterRow, capacity: u32, local: LocalClient<'_>) -> Que
         claim: row.claim,
         permits: requested.map_or(capacity, |requested| requested.permits_of(capacity)),
         // The waiter's note: its original request, if another kind of lock is in use.
-        asked: requested.filter(|requested| capacity == 1 || requested.is_other_kind(capacity)),
+        original_request: requested
+            .filter(|requested| capacity == 1 || requested.is_other_kind(capacity)),
         no: row.request_no,
         since: local_instant(row.since),
         end,

@@ -88,12 +88,12 @@ impl Store {
     /// Opens the database, or creates it.
     pub(super) fn open(config: Config, context: &Context) -> Result<Store, Error> {
         let boot = runtime::boot_clock().map_err(unknown_boot_error)?;
-        let client_info = serde_json::to_string(context.client_info())
+        let client_info = serde_json::to_string(&context.client_info)
             .expect("strings and a number are always JSON");
 
         let mut store = Store {
             config,
-            runtime: context.runtime().clone(),
+            runtime: context.runtime.clone(),
             boot,
             client_info,
             labels: context.events.labels().clone(),

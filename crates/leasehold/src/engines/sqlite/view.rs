@@ -140,7 +140,7 @@ fn holder_info(row: &HolderRow, local: LocalClient<'_>) -> Option<ClaimInfo> {
         // The age of a row from before a reboot is unknown, since its times are of another clock.
         since: row.origin.elapsed_since(row.since, local).map(to_duration),
         lease_left: Some(to_duration(remaining.nanos())),
-        about: StoredClient::from_json(row.client_info.as_bytes())
+        client_info: StoredClient::from_json(row.client_info.as_bytes())
             .map(|client| client.info_for_claim(row.claim)),
         state,
         ..ClaimInfo::default()
@@ -158,7 +158,7 @@ fn waiter_info(row: &WaiterRow, local: LocalClient<'_>) -> Option<ClaimInfo> {
         permits: Some(row.permits),
         since: row.origin.elapsed_since(row.since, local).map(to_duration),
         lease_left: Some(to_duration(remaining.nanos())),
-        about: StoredClient::from_json(row.client_info.as_bytes())
+        client_info: StoredClient::from_json(row.client_info.as_bytes())
             .map(|client| client.info_for_claim(row.claim)),
         ..ClaimInfo::default()
     })

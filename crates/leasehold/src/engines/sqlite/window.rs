@@ -78,7 +78,7 @@ impl QueueWindow {
         // A release that starts the n-th cooldown tells the n-th waiter to retry, so the window
         // must include those waiters too.
         let blocker = record
-            .queue()
+            .queue
             .iter()
             .skip(record.cooldowns())
             .find(is_eligible);

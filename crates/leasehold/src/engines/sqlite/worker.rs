@@ -106,7 +106,7 @@ impl Worker {
         jobs: Receiver<Job>,
     ) -> Result<Worker, Error> {
         let Context {
-            world: runtime,
+            runtime,
             client,
             events,
             ..

@@ -69,12 +69,12 @@ pub(crate) async fn connect_as(
     credentials: CredentialSource,
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
-    let claims = Claims::new(context.events.clone(), context.runtime());
+    let claims = Claims::new(context.events.clone(), &context.runtime);
     let opener = parse_url(url, credentials, &context, claims.clone())
         .map_err(|error| error.with_engine(NAME))?;
 
     let root = opener.root.clone();
-    let link = Link::new(Arc::new(opener), context.runtime(), claims.clone());
+    let link = Link::new(Arc::new(opener), &context.runtime, claims.clone());
     link.session()
         .await
         .map_err(|error| error.with_engine(NAME))?;
@@ -82,7 +82,7 @@ pub(crate) async fn connect_as(
     let store = Zookeeper {
         link,
         root,
-        runtime: context.runtime().clone(),
+        runtime: context.runtime.clone(),
         leases: LeaseTracker::default(),
         versions: Mutex::default(),
         names: Mutex::default(),
@@ -107,7 +107,7 @@ pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error>
         url,
         CredentialSource::default(),
         context,
-        Claims::new(context.events.clone(), context.runtime()),
+        Claims::new(context.events.clone(), &context.runtime),
     )?;
     Ok(format!(
         "{} {}",

@@ -187,7 +187,7 @@ impl ZookeeperOpener {
             client: context.client,
             last_zxid,
             claims,
-            runtime: context.runtime().clone(),
+            runtime: context.runtime.clone(),
             attempts: AtomicUsize::new(0),
             logins: Mutex::default(),
         })

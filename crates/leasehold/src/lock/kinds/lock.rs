@@ -205,10 +205,10 @@ impl Lock {
     /// value, the store's default is used instead.
     pub fn policy(self, policy: HoldPolicy) -> Lock {
         self.modify(|spec| {
-            let store_default = spec.policy.max_heartbeat_interval();
+            let store_default = spec.policy.max_heartbeat_interval;
             spec.policy = policy;
-            if policy.max_heartbeat_interval() == HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL {
-                spec.policy.set_max_heartbeat_interval(store_default);
+            if policy.max_heartbeat_interval == HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL {
+                spec.policy.max_heartbeat_interval = store_default;
             }
         })
     }
@@ -237,12 +237,6 @@ impl Lock {
     /// https://github.com/OWNER/leasehold/blob/main/docs/reference/guarantees.md#arrival-order
     pub fn local_queue(self, enabled: bool) -> Lock {
         self.modify(|spec| spec.use_local_queue = enabled)
-    }
-
-    #[doc(hidden)]
-    #[deprecated = "renamed to Mutex::local_queue"]
-    pub fn cohort(self, enabled: bool) -> Mutex {
-        self.local_queue(enabled)
     }
 
     /// Makes the lock re-entrant for `owner`: while it holds the lock, another acquire returns the

@@ -207,7 +207,7 @@ impl LockPool {
 /// same reason.
 pub(super) fn has_costly_requests(session: &ClientSession) -> bool {
     let capabilities = session.driver().engine().capabilities();
-    capabilities.max_heartbeat_interval() > HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL
+    capabilities.max_heartbeat_interval > HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL
 }
 
 /// Each list has its own queue, or a first waiter would block those that can use other members.

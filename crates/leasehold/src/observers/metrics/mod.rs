@@ -156,16 +156,6 @@ impl Observer for Metrics {
         });
     }
 
-    // `saw` and `is_prompt` are the earlier names of `on_event` and `is_inline`. An observer that
-    // wraps this one may still call them.
-    fn saw(&self, event: &LockEvent) {
-        self.on_event(event);
-    }
-
-    fn is_prompt(&self) -> bool {
-        self.is_inline()
-    }
-
     fn is_inline(&self) -> bool {
         true
     }

@@ -312,7 +312,10 @@ async fn observer_sees_attempt_grant_and_release_in_order() {
     guard.release().await.unwrap();
     let mut names = Vec::new();
     for _ in 0..5 {
-        names.push(format!("{:?}", events.recv_timeout(MAX_WAIT).unwrap().what));
+        names.push(format!(
+            "{:?}",
+            events.recv_timeout(MAX_WAIT).unwrap().kind()
+        ));
     }
     let kinds: Vec<_> = names
         .iter()
@@ -425,24 +428,6 @@ async fn url_whitespace_bom_and_scheme_case_are_ignored() {
     assert!(lock.try_acquire().await.unwrap().is_none());
     guard.release().await.unwrap();
     assert!(lock.try_acquire().await.unwrap().is_some());
-}
-
-#[test]
-#[allow(deprecated)]
-fn deprecated_aliases_keep_their_meaning() {
-    use leasehold::{About, ClaimState, Failure, Party, PartyState};
-    let view = |party: &Party| {
-        (
-            party.state,
-            party.client_info().map(|about: &About| about.pid),
-        )
-    };
-    assert_eq!(view(&Party::default()), (PartyState::Live, None));
-    assert_eq!(
-        serde_json::from_str::<ClaimState>("\"ghost\"").unwrap(),
-        PartyState::Ghost
-    );
-    assert!(matches!(Failure::GrantTooLate, Failure::Spent));
 }
 
 #[tokio::test]

@@ -81,7 +81,7 @@ async fn guard_reports_doubt_while_driver_thread_is_blocked() {
     let (runtime_tx, runtime_rx) = channel();
     let engine_store = store.clone();
     let engine = |context: leasehold::engine::Context| async move {
-        runtime_tx.send(context.runtime().clone()).unwrap();
+        runtime_tx.send(context.runtime.clone()).unwrap();
         Ok(engine_store.engine(context))
     };
     let client = Client::builder().connect_with(engine).await.unwrap();
@@ -145,7 +145,7 @@ fn blocking_api_does_not_stall_inside_async_task() {
 async fn cancelled_connect_leaks_no_thread() {
     let (sender, runtime_rx) = channel();
     let engine = |context: leasehold::engine::Context| async move {
-        sender.send(context.runtime().clone()).unwrap();
+        sender.send(context.runtime.clone()).unwrap();
         std::future::pending().await
     };
     assert!(

@@ -2,11 +2,11 @@
 
 use crate::compatibility::{LONG_TTL, TIMEOUT, temp_sqlite_url};
 use leasehold::blocking::{
-    Claimed, Client, Election, Guard, GuardSet, LeaderChanges, Lock, LockSet, Mutex, RwLock,
+    Client, DetachedHold, Election, Guard, GuardSet, LeaderChanges, Lock, LockSet, Mutex, RwLock,
 };
 use leasehold::{
-    ClientBuilder, Durability, GuardState, HoldPolicy, Instant, LostWhy, Owner, Released, Renewal,
-    blocking,
+    ClientBuilder, Durability, GuardState, HoldPolicy, Instant, LossReason, Owner, Released,
+    Renewal, blocking,
 };
 use std::sync::mpsc::channel;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use std::time::Duration;
 fn client_inspects_lists_and_revokes_locks() {
     let client = Client::connect("memory:released blocking").unwrap();
     let builder = ClientBuilder::default().program("other".to_owned());
-    let other = Client::connect_by(builder, "memory:released blocking").unwrap();
+    let other = Client::from_builder(builder, "memory:released blocking").unwrap();
     let guard = client.mutex("a").unwrap().ttl(LONG_TTL).acquire().unwrap();
 
     assert_eq!(
@@ -108,7 +108,7 @@ fn guard_reports_its_state_and_loss() {
     client.revoke("a", false).unwrap();
     assert_eq!(
         (guard.lost(), loss.recv_timeout(TIMEOUT).unwrap()),
-        (LostWhy::Revoked, LostWhy::Revoked)
+        (LossReason::Revoked, LossReason::Revoked)
     );
 }
 
@@ -123,10 +123,10 @@ fn detached_hold_can_be_renewed_and_released() {
         .detach()
         .unwrap();
 
-    let claimed: Claimed = client.claimed("a", detached.claim).unwrap();
+    let hold: DetachedHold = client.detached_hold("a", detached.claim).unwrap();
 
-    assert!(claimed.renew(LONG_TTL).unwrap().unwrap() > detached.deadline);
-    assert_eq!(claimed.release().unwrap(), Released::Released);
+    assert!(hold.renew(LONG_TTL).unwrap().unwrap() > detached.deadline);
+    assert_eq!(hold.release().unwrap(), Released::Released);
 }
 
 #[test]

@@ -1,9 +1,7 @@
 //! `Client` and `ClientBuilder`: inspecting, watching and revoking locks.
 
 use crate::compatibility::{LONG_TTL, temp_sqlite_url};
-use leasehold::{
-    Client, ClientBuilder, ClientInfo, ErrorKind, Notice, StoreSnapshot, Survey, Timing,
-};
+use leasehold::{Client, ClientBuilder, ClientInfo, ErrorKind, Timing};
 use std::time::{Duration, Instant};
 
 #[tokio::test]
@@ -28,7 +26,7 @@ async fn client_inspects_lists_and_revokes_locks() {
 
     let inspection = other.inspect("a").await.unwrap();
     assert!(!inspection.has_more_waiters);
-    let info = inspection.holders[0].about.as_ref().unwrap();
+    let info = inspection.holders[0].client_info.as_ref().unwrap();
     assert_eq!(
         (info.program.as_str(), info.label.as_deref()),
         ("shop", Some("checkout"))
@@ -91,11 +89,9 @@ async fn holder_is_inspected_and_revoked_at_once() {
         .unwrap();
     assert!(guard.std_deadline() > Instant::now() + LONG_TTL / 2);
 
-    let StoreSnapshot { locks, .. } = operator.snapshot().await.unwrap();
+    let locks = operator.list().await.unwrap();
     let info: &ClientInfo = locks[0].holders[0].client_info().unwrap();
     assert_eq!(info.label.as_deref(), Some("import"));
-    let copy = locks[0].holders[0].clone().with_client_info(info.clone());
-    assert_eq!(copy.client_info(), Some(info));
 
     assert_eq!(operator.revoke_now("a").await.unwrap(), 1);
     assert!(
@@ -110,7 +106,7 @@ async fn holder_is_inspected_and_revoked_at_once() {
 }
 
 #[tokio::test]
-async fn read_only_client_sees_locks_and_notices() {
+async fn read_only_client_only_sees_locks() {
     let (_folder, url) = temp_sqlite_url();
     let client = Client::connect(&url).await.unwrap();
     let guard = client
@@ -120,25 +116,15 @@ async fn read_only_client_sees_locks_and_notices() {
         .acquire()
         .await
         .unwrap();
-    let _posted = client.post(Notice::Inside(guard.claim())).await.unwrap();
     let monitor = Client::builder()
         .read_only(true)
         .connect(&url)
         .await
         .unwrap();
 
-    let Survey {
-        locks,
-        notices,
-        generation: _,
-        ..
-    } = monitor.survey().await.unwrap();
+    let locks = monitor.list().await.unwrap();
 
-    assert_eq!(
-        (locks.len(), notices[0].0),
-        (1, Notice::Inside(guard.claim()))
-    );
+    assert_eq!(locks[0].holders[0].claim, Some(guard.claim()));
     let error = monitor.mutex("b").unwrap().acquire().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Config);
-    let _others = [Notice::Revoked, Notice::Abandoned, Notice::Lost].map(|new| new(guard.claim()));
 }

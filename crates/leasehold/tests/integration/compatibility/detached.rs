@@ -1,7 +1,7 @@
 //! Detached holds: renewing, resuming and releasing them by claim.
 
 use crate::compatibility::{LONG_TTL, temp_sqlite_url};
-use leasehold::{Claimed, Client, Detached, DetachedHold, ErrorKind, Released};
+use leasehold::{Client, Detached, DetachedHold, Released};
 use std::time::Duration;
 
 #[tokio::test]
@@ -11,21 +11,21 @@ async fn detached_hold_can_be_renewed_and_released() {
     let token = guard.token();
 
     let detached: Detached = guard.detach().await.unwrap();
-    let claimed: Claimed = client.claimed("a", detached.claim).unwrap();
+    let hold: DetachedHold = client.detached_hold("a", detached.claim).unwrap();
 
     assert_eq!((detached.resource.as_str(), detached.token), ("a", token));
-    assert!(claimed.renew(LONG_TTL).await.unwrap().unwrap() > detached.deadline);
-    assert_eq!(claimed.release().await.unwrap(), Released::Released);
-    assert_eq!(claimed.renew(LONG_TTL).await.unwrap(), None);
+    assert!(hold.renew(LONG_TTL).await.unwrap().unwrap() > detached.deadline);
+    assert_eq!(hold.release().await.unwrap(), Released::Released);
+    assert_eq!(hold.renew(LONG_TTL).await.unwrap(), None);
 
     let next = client.mutex("a").unwrap().acquire().await.unwrap();
     assert_eq!(
-        claimed.release().await.unwrap(),
+        hold.release().await.unwrap(),
         Released::Taken {
             by: Some(next.claim())
         }
     );
-    let abandoned = client.claimed("a", next.claim()).unwrap();
+    let abandoned = client.detached_hold("a", next.claim()).unwrap();
     assert_eq!(
         abandoned.release_abandoned(Duration::ZERO).await.unwrap(),
         Released::Released
@@ -34,44 +34,7 @@ async fn detached_hold_can_be_renewed_and_released() {
 }
 
 #[tokio::test]
-async fn detached_holds_are_resumed_and_released() {
-    let (_folder, url) = temp_sqlite_url();
-    let first = Client::connect(&url).await.unwrap();
-    let second = Client::connect(&url).await.unwrap();
-    let detach = async || {
-        first
-            .mutex("a")
-            .unwrap()
-            .ttl(LONG_TTL)
-            .acquire()
-            .await
-            .unwrap()
-            .detach()
-            .await
-            .unwrap()
-    };
-
-    let detached = detach().await;
-    let guard = second
-        .claimed("a", detached.claim)
-        .unwrap()
-        .resume(LONG_TTL)
-        .await
-        .unwrap()
-        .unwrap();
-    assert_eq!(guard.token(), detached.token);
-    assert_eq!(guard.release().await.unwrap(), Released::Released);
-
-    let claimed = second.claimed("a", detach().await.claim).unwrap();
-    let retry_if = |error: &leasehold::Error| error.kind() == ErrorKind::Unavailable;
-    let released = claimed
-        .release_abandoned_retrying(Duration::ZERO, retry_if)
-        .await;
-    assert_eq!(released.unwrap(), Released::Released);
-}
-
-#[tokio::test]
-async fn detached_hold_is_resumed_by_its_new_name() {
+async fn detached_hold_is_resumed_by_another_client() {
     let (_folder, url) = temp_sqlite_url();
     let first = Client::connect(&url).await.unwrap();
     let second = Client::connect(&url).await.unwrap();

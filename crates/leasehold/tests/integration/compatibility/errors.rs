@@ -1,8 +1,7 @@
 //! `Error` and `ErrorKind`.
 
-use leasehold::world::World;
 use leasehold::{
-    Error, ErrorKind, Failure, HoldPolicy, NameError, PolicyError, ResourceName, What,
+    Error, ErrorKind, EventKind, Failure, HoldPolicy, NameError, PolicyError, ResourceName,
 };
 use std::error::Error as _;
 use std::time::Duration;
@@ -26,10 +25,10 @@ fn error_reports_engine_resource_and_cause() {
     let cause = std::io::Error::other("the cause");
 
     let error = Error::new(ErrorKind::Unavailable, "no answer")
-        .on("redis")
-        .about(&name);
+        .with_engine("redis")
+        .with_resource(&name);
     assert!(!error.outcome_unknown());
-    let error = error.maybe_done().caused_by(cause);
+    let error = error.with_unknown_outcome().caused_by(cause);
 
     assert!(error.outcome_unknown());
     assert_eq!(
@@ -39,20 +38,6 @@ fn error_reports_engine_resource_and_cause() {
     assert_eq!(error.source().unwrap().to_string(), "the cause");
     assert_eq!(error.to_string(), "redis: no answer (resource \"a\")");
     assert!(format!("{error:?}").ends_with("the cause"));
-}
-
-#[test]
-fn error_is_built_with_engine_resource_and_outcome() {
-    let name = ResourceName::new("a").unwrap();
-
-    let error = Error::unavailable("down")
-        .with_engine("mine")
-        .with_resource(&name);
-    let error = error.with_unknown_outcome();
-
-    assert_eq!(error.engine(), Some("mine"));
-    assert_eq!(error.resource(), Some(&name));
-    assert!(error.outcome_unknown());
 }
 
 #[test]
@@ -71,16 +56,15 @@ fn errors_can_be_compared_and_observed() {
     assert_ne!(Error::config("x"), Error::lost("x"));
     assert_ne!(Failure::Error(Error::config("x")), Failure::Held);
 
-    let what = What::RequestFailed(Error::unavailable("x"));
-    assert!(matches!(what, What::RequestFailed(error) if error.kind() == ErrorKind::Unavailable));
-    World::check_files().unwrap();
+    let what = EventKind::RequestFailed(Error::unavailable("x"));
+    assert!(
+        matches!(what, EventKind::RequestFailed(error) if error.kind() == ErrorKind::Unavailable)
+    );
 }
 
 #[test]
-fn overload_has_its_own_error_flag_and_events() {
-    assert!(!Error::unavailable("down").is_overloaded());
-
-    let events = [What::SlotWaitStarted, What::SlotWaitEnded];
+fn wait_for_a_slot_has_its_own_events() {
+    let events = [EventKind::SlotWaitStarted, EventKind::SlotWaitEnded];
     assert_eq!(format!("{events:?}"), "[SlotWaitStarted, SlotWaitEnded]");
 }
 
@@ -89,5 +73,5 @@ async fn overloaded_lock_has_its_own_flag_and_event() {
     let client = leasehold::Client::connect("memory:").await.unwrap();
 
     assert!(!client.inspect("a").await.unwrap().is_overloaded);
-    assert_eq!(format!("{:?}", What::OutsideQueue), "OutsideQueue");
+    assert_eq!(format!("{:?}", EventKind::OutsideQueue), "OutsideQueue");
 }

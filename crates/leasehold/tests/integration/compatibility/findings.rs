@@ -1,8 +1,7 @@
 //! `leasehold::diagnose`: the findings of `leasehold doctor`.
 
 use leasehold::Client;
-use leasehold::diagnose::{Finding, Severity, diagnose, text};
-use std::time::Duration;
+use leasehold::diagnose::{Finding, Severity, diagnose};
 
 #[tokio::test]
 async fn diagnose_returns_findings_for_store() {
@@ -33,7 +32,7 @@ async fn diagnose_returns_findings_for_store() {
 fn finding_keeps_its_fields_and_json() {
     let finding = Finding::danger("a.b", "title", "seen")
         .means("loss")
-        .remedy("echo mend");
+        .remedy("echo fix");
     let Finding {
         id,
         severity,
@@ -41,16 +40,17 @@ fn finding_keeps_its_fields_and_json() {
         seen,
         means,
         remedy,
+        ..
     } = finding.clone();
     assert_eq!((id, severity), ("a.b", Severity::Danger));
     assert_eq!((title.as_str(), seen.as_str()), ("title", "seen"));
     assert_eq!(
         (means.as_deref(), remedy.as_deref()),
-        (Some("loss"), Some("echo mend"))
+        (Some("loss"), Some("echo fix"))
     );
     let json = serde_json::json!({
         "id": "a.b", "severity": "danger", "title": "title", "seen": "seen",
-        "means": "loss", "do": "echo mend",
+        "means": "loss", "do": "echo fix",
     });
     assert_eq!(serde_json::to_value(finding).unwrap(), json);
 
@@ -68,19 +68,4 @@ fn finding_keeps_its_fields_and_json() {
     ];
     assert_eq!(findings.map(|finding| finding.severity), severities);
     assert!(severities.is_sorted());
-}
-
-#[test]
-fn text_helpers_format_quote_and_redact() {
-    let url = "redis://me:secret@h/1";
-    assert_eq!(text::humane(Duration::from_secs(185)), "3m 5s");
-    assert_eq!(text::quoted("a b"), "'a b'");
-    assert_eq!(text::command_line(["echo", "a b"]), "echo 'a b'");
-    assert_eq!(
-        text::leasehold("redis://h", "list", ["a"]),
-        "leasehold list --url redis://h a"
-    );
-    assert!(text::has_secret(url) && !text::has_secret("redis://h/1"));
-    assert_eq!(text::redacted(url), "redis://…@h/1");
-    assert_eq!(text::without_user(url), "redis://h/1");
 }

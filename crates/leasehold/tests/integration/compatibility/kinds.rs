@@ -110,7 +110,7 @@ async fn mixed_lock_set_supports_labels_and_cooldowns() {
         .unwrap();
 
     let holder = client.inspect("a").await.unwrap().holders.remove(0);
-    assert_eq!(holder.about.unwrap().label.as_deref(), Some("import"));
+    assert_eq!(holder.client_info.unwrap().label.as_deref(), Some("import"));
     guards.guards()[0].set_min_hold(LONG_TTL).unwrap();
     assert_eq!(guards.release().await.unwrap(), [Released::Released; 2]);
     assert!(mutex.try_acquire().await.unwrap().is_none());
@@ -143,7 +143,7 @@ async fn election_reports_leader_changes_and_resigns() {
         .unwrap()
         .unwrap();
     assert_eq!(
-        (leader.claim, leader.about.unwrap().pid),
+        (leader.claim, leader.client_info.unwrap().pid),
         (Some(term.claim()), 7)
     );
     assert_eq!(
@@ -191,7 +191,7 @@ async fn client_waits_for_change_and_reopens_lock() {
         .unwrap()
         .ttl(LONG_TTL)
         .min_hold(LONG_TTL)
-        .cohort(false);
+        .local_queue(false);
     let free = client.inspect("a").await.unwrap();
 
     let guard = lock.acquire().await.unwrap();
@@ -201,7 +201,7 @@ async fn client_waits_for_change_and_reopens_lock() {
         .unwrap()
         .unwrap();
     assert_eq!(
-        held.holders[0].about.as_ref().unwrap().pid,
+        held.holders[0].client_info.as_ref().unwrap().pid,
         std::process::id()
     );
     assert!(held.has_holders_of(&held) && !held.has_holders_of(&free));

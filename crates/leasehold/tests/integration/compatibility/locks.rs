@@ -2,8 +2,8 @@
 
 use crate::compatibility::{LONG_TTL, TIMEOUT};
 use leasehold::{
-    Client, Durability, ErrorKind, Guard, GuardState, HoldPolicy, Instant, LostWhy, Mutex, Owner,
-    Released, Renewal,
+    Client, Durability, ErrorKind, Guard, GuardState, HoldPolicy, Instant, LossReason, Mutex,
+    Owner, Released, Renewal,
 };
 use std::sync::mpsc::channel;
 use std::time::Duration;
@@ -111,19 +111,19 @@ async fn guard_reports_loss_after_revocation() {
     assert_eq!(timeout(TIMEOUT, changed).await.unwrap(), GuardState::Lost);
     assert_eq!(
         timeout(TIMEOUT, guard.lost()).await.unwrap(),
-        LostWhy::Revoked
+        LossReason::Revoked
     );
     timeout(TIMEOUT, cancelled.cancelled()).await.unwrap();
-    assert_eq!(loss.recv_timeout(TIMEOUT).unwrap(), LostWhy::Revoked);
+    assert_eq!(loss.recv_timeout(TIMEOUT).unwrap(), LossReason::Revoked);
     assert_eq!(
         guard.run(async {}).await.unwrap_err().kind(),
         ErrorKind::Lost
     );
     let reasons = [
-        LostWhy::Ended,
-        LostWhy::Expired,
-        LostWhy::Revoked,
-        LostWhy::Store,
+        LossReason::Ended,
+        LossReason::Expired,
+        LossReason::Revoked,
+        LossReason::Store,
     ];
     assert!(reasons.iter().all(|reason| !reason.to_string().is_empty()));
 }

@@ -2,7 +2,7 @@
 
 use crate::compatibility::{LONG_TTL, TIMEOUT};
 use leasehold::observers::{Metrics, Tracing};
-use leasehold::{Client, EventKind, Failure, LockEvent, Observed, Observer, ResourceName, What};
+use leasehold::{Client, EventKind, Failure, LockEvent, Observer, ResourceName};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
@@ -12,47 +12,47 @@ use std::time::{Duration, Instant};
 struct Words(Mutex<Sender<&'static str>>);
 
 impl Observer for Words {
-    fn saw(&self, event: &Observed) {
-        let Observed {
-            resource,
-            claim,
-            after,
-            took,
-            what,
-            ..
+    fn on_event(&self, event: &LockEvent) {
+        let LockEvent {
+            resource, claim, ..
         } = event;
-        let is_release = matches!(what, What::Released(_));
+        let is_release = matches!(event.kind(), EventKind::Released(_));
         assert_eq!((resource.as_str(), claim.to_string().len()), ("a", 32));
-        assert!(*after < TIMEOUT && took.is_some() == is_release);
-        self.0.lock().unwrap().send(event_name(what)).unwrap();
+        assert!(event.elapsed() < TIMEOUT);
+        assert_eq!(event.release_latency().is_some(), is_release);
+        self.0
+            .lock()
+            .unwrap()
+            .send(event_name(event.kind()))
+            .unwrap();
     }
 
-    fn is_prompt(&self) -> bool {
+    fn is_inline(&self) -> bool {
         true
     }
 }
 
-fn event_name(kind: &What) -> &'static str {
+fn event_name(kind: &EventKind) -> &'static str {
     match kind {
-        What::Attempt => "attempt",
-        What::Detached => "detached",
-        What::Failed(Failure::Cancelled) => "cancelled",
-        What::Failed(Failure::Error(_)) => "error",
-        What::Failed(Failure::Held) => "held",
-        What::Failed(Failure::GrantTooLate) => "too late",
-        What::Failed(Failure::TimedOut) => "timed out",
-        What::Granted(_) => "granted",
-        What::InDoubt => "in doubt",
-        What::LetGo(_) => "let go",
-        What::Lost(_) => "lost",
-        What::NearMaxHold => "near max_hold",
-        What::Recovered => "recovered",
-        What::Released(_) => "released",
-        What::Renewed => "renewed",
-        What::RenewalFailed(_) => "renewal failed",
-        What::ServerFailed(_) => "server failed",
-        What::Unprotected => "unprotected",
-        What::Waiting { by: _ } => "waiting",
+        EventKind::Attempt => "attempt",
+        EventKind::Detached => "detached",
+        EventKind::Failed(Failure::Cancelled) => "cancelled",
+        EventKind::Failed(Failure::Error(_)) => "error",
+        EventKind::Failed(Failure::Held) => "held",
+        EventKind::Failed(Failure::GrantTooLate) => "too late",
+        EventKind::Failed(Failure::TimedOut) => "timed out",
+        EventKind::Granted(_) => "granted",
+        EventKind::InDoubt => "in doubt",
+        EventKind::LetGo(_) => "let go",
+        EventKind::Lost(_) => "lost",
+        EventKind::NearMaxHold => "near max_hold",
+        EventKind::Recovered => "recovered",
+        EventKind::Released(_) => "released",
+        EventKind::Renewed => "renewed",
+        EventKind::RenewalFailed(_) => "renewal failed",
+        EventKind::ServerFailed(_) => "server failed",
+        EventKind::Unprotected => "unprotected",
+        EventKind::Waiting { by: _ } => "waiting",
         _ => "of a later release",
     }
 }
@@ -125,8 +125,8 @@ async fn observer_gets_events_with_their_accessors() {
 struct Capacities(Sender<(u32, u32)>);
 
 impl Observer for Capacities {
-    fn saw(&self, event: &Observed) {
-        if let What::Capacity { in_use, wanted } = &event.what {
+    fn on_event(&self, event: &LockEvent) {
+        if let EventKind::Capacity { in_use, wanted } = event.kind() {
             let _ = self.0.send((*in_use, *wanted));
         }
     }

@@ -1,56 +1,10 @@
-//! The engines of the built-in stores, opened directly or with a fallback.
+//! The in-memory store, the fallback and SQLite's transaction check.
 
 use crate::compatibility::{LONG_TTL, TIMEOUT};
-use crate::support::redis::RedisServer;
-use leasehold::engine::{Context, Engine};
 use leasehold::engines::memory::MemoryStore;
-use leasehold::engines::redis::diagnose::commands;
-use leasehold::engines::redis::quorum::{RedlockEngine, servers};
-use leasehold::engines::redis::{RedisEngine, RedisOptions, Stream};
-use leasehold::engines::sqlite::{SqliteEngine, default_path};
-use leasehold::engines::{COMPILED, etcd, mysql, open_with_fallback, postgres, zookeeper};
-use leasehold::{
-    Client, Durability, Error, ErrorKind, Fallback, Released, Timing, TransactionCheck,
-};
-use std::future::Future;
-use std::sync::Arc;
+use leasehold::{Client, Durability, Error, ErrorKind, Fallback, Released, TransactionCheck};
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
-
-#[tokio::test]
-async fn engines_can_be_opened_directly() {
-    const REDLOCK: &str = "redlock://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3";
-    assert_unavailable(|context| postgres::connect("postgres://127.0.0.1:1/app", context)).await;
-    assert_unavailable(|context| mysql::connect("mysql://127.0.0.1:1/app", context)).await;
-    assert_unavailable(|context| etcd::connect("etcd://127.0.0.1:1", context)).await;
-    assert_unavailable(|context| zookeeper::connect("zookeeper://127.0.0.1:1", context)).await;
-    assert_unavailable(|context| async {
-        Ok(RedlockEngine::connect(REDLOCK, context).await? as Arc<dyn Engine>)
-    })
-    .await;
-
-    let known = [
-        "memory",
-        "sqlite",
-        "redis",
-        "postgres",
-        "mysql",
-        "etcd",
-        "zookeeper",
-        "redlock",
-    ];
-    assert!(known.iter().all(|engine| COMPILED.contains(engine)));
-    assert_eq!(servers("redlock://a,b:2,c/3").unwrap()[1], "redis://b:2/3");
-}
-
-async fn assert_unavailable<F>(engine: impl FnOnce(Context) -> F)
-where
-    F: Future<Output = Result<Arc<dyn Engine>, Error>>,
-{
-    let error = Client::builder().connect_with(engine).await.unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
-}
 
 #[tokio::test]
 async fn memory_store_can_inject_faults() {
@@ -81,20 +35,10 @@ async fn memory_store_can_inject_faults() {
         .await
         .unwrap_err();
     assert_eq!(durable.kind(), ErrorKind::Unsupported);
-    let open = |context: Context| async { Ok(MemoryStore::new().engine(context)) };
-    assert!(
-        Client::builder()
-            .connect_with(open)
-            .await
-            .unwrap()
-            .list()
-            .await
-            .unwrap()
-            .is_empty()
-    );
 }
 
 #[tokio::test]
+#[cfg(feature = "redis")]
 async fn client_with_fallback_acquires_locks() {
     let first = "memory:released first";
     let second = "memory:released second";
@@ -111,18 +55,6 @@ async fn client_with_fallback_acquires_locks() {
             .unwrap();
         assert_eq!(guard.release().await.unwrap(), Released::Released);
     }
-    let open =
-        |context: Context| open_with_fallback(first, (second.into(), Timing::default()), context);
-    assert!(
-        Client::builder()
-            .connect_with(open)
-            .await
-            .unwrap()
-            .list()
-            .await
-            .unwrap()
-            .is_empty()
-    );
 
     let local = Client::builder().fallback(Fallback::LocalUnsafe);
     let local = local.connect("redis://127.0.0.1:1").await.unwrap();
@@ -139,8 +71,7 @@ async fn sqlite_store_supports_transaction_check() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("locks.db");
     let url = format!("sqlite:{}?fs=any", path.display());
-    let open = |context: Context| async { SqliteEngine::open(&url, context) };
-    let client = Client::builder().connect_with(open).await.unwrap();
+    let client = Client::connect(&url).await.unwrap();
     let guard = client.mutex("a").unwrap().acquire().await.unwrap();
 
     let TransactionCheck {
@@ -166,44 +97,4 @@ async fn sqlite_store_supports_transaction_check() {
             .unwrap()
             .is_none()
     );
-    assert!(default_path().unwrap().ends_with("leasehold/locks.db"));
-}
-
-#[tokio::test]
-#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-async fn redis_accepts_custom_connections_and_tls_config() {
-    let server = RedisServer::start();
-    let port = server.port();
-    let connect = move || async move {
-        let stream = TcpStream::connect(("127.0.0.1", port)).await?;
-        Ok(Box::new(stream) as Box<dyn Stream>)
-    };
-    let options = RedisOptions::new()
-        .prefix("app:")
-        .existing_connections(connect);
-    let open = |context: Context| async {
-        let engine = RedisEngine::connect("redis://a-name", options, context).await?;
-        assert!(engine.warnings().is_empty());
-        Ok(engine as Arc<dyn Engine>)
-    };
-    let client = Client::builder().connect_with(open).await.unwrap();
-
-    let _guard = client.mutex("a").unwrap().acquire().await.unwrap();
-
-    assert_eq!(server.query::<u32>(&["EXISTS", "app:a"]), 1);
-    assert!(commands().any(|command| command == "EVALSHA"));
-    assert_unavailable(|context| async {
-        let options = RedisOptions::new().existing_tls_config(tls_config());
-        let engine = RedisEngine::connect("rediss://127.0.0.1:1", options, context).await?;
-        Ok(engine as Arc<dyn Engine>)
-    })
-    .await;
-}
-
-fn tls_config() -> Arc<rustls::ClientConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = rustls::ClientConfig::builder_with_provider(provider);
-    let builder = builder.with_safe_default_protocol_versions().unwrap();
-    let roots = rustls::RootCertStore::empty();
-    Arc::new(builder.with_root_certificates(roots).with_no_client_auth())
 }

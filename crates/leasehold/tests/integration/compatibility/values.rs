@@ -1,11 +1,9 @@
-//! Names, policies, times, tokens, claims, parsed URLs, and the traits of public types.
+//! Names, policies, times, tokens, claims, and the traits of public types.
 
 use leasehold::fence::{Checker, Fence, FencedWrite, RedisFence, SqlFence};
-use leasehold::url::{Scheme, Url};
 use leasehold::{
-    About, ClaimId, ClaimInfo, ClaimState, Client, ClientInfo, Credentials, Durability, Failure,
-    HoldPolicy, Instant, NameError, Owner, Party, PartyState, PolicyError, Renewal, ResourceName,
-    Timing, Token, Want, blocking,
+    ClaimId, ClaimState, ClientInfo, Durability, HoldPolicy, Instant, NameError, Owner,
+    PolicyError, Renewal, ResourceName, Timing, Token, blocking,
 };
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -59,7 +57,7 @@ fn policy_has_defaults_and_checks_limits() {
     let mut policy = HoldPolicy::with_ttl(TIME_UNIT * 4);
     policy.check().unwrap();
     assert_eq!(
-        (policy.beat(), policy.place_life()),
+        (policy.heartbeat_interval(), policy.entry_ttl()),
         (TIME_UNIT, TIME_UNIT * 3)
     );
     assert_eq!((policy.renew, policy.max_hold), (Renewal::Auto, None));
@@ -83,17 +81,6 @@ fn policy_has_defaults_and_checks_limits() {
         error.to_string().starts_with("ttl must be at least 400ms"),
         "{error}"
     );
-}
-
-#[test]
-fn policy_caps_heartbeat_interval() {
-    let mut policy = HoldPolicy::default();
-    assert_eq!(policy.longest_beat, HoldPolicy::LONGEST_BEAT);
-    assert_eq!(HoldPolicy::LONGEST_BEAT, Duration::from_secs(2));
-
-    policy.longest_beat = Duration::from_secs(1);
-
-    assert_eq!(policy.beat(), Duration::from_secs(1));
 }
 
 /// The matches have no wildcard, because a new variant would break exhaustive matches by users.
@@ -154,7 +141,7 @@ fn token_packs_epoch_and_counter() {
 }
 
 #[test]
-fn claim_ids_permit_requests_and_owners_are_stable() {
+fn claim_ids_and_owners_are_stable() {
     let claim = ClaimId::new(1, 2);
     let text = "00000000000000010000000000000002";
     assert_eq!((claim.client(), claim.serial()), (1, 2));
@@ -165,67 +152,34 @@ fn claim_ids_permit_requests_and_owners_are_stable() {
     assert_eq!(text.parse(), Ok(claim));
     assert!("x".parse::<ClaimId>().is_err());
 
-    let request = Want::new(2, 3).unwrap();
-    assert_eq!(
-        (
-            request.permits(),
-            request.capacity(),
-            request.is_exclusive()
-        ),
-        (2, 3, false)
-    );
-    assert!(Want::ALL_OF_ONE.is_exclusive());
-
     assert_ne!(Owner::new(), Owner::new());
     assert_eq!(Owner::current_thread(), Owner::current_thread());
 }
 
 #[test]
-fn permit_request_adapts_to_capacity_in_use() {
-    assert_eq!(Want::READERS, 65_536);
-    assert!(Want::AS_HELD.is_exclusive());
-    let fit = |permits, capacity, in_use| Want::new(permits, capacity).unwrap().permits_of(in_use);
-    assert_eq!([fit(1, 5, 10), fit(3, 5, 2), fit(5, 5, 10)], [1, 2, 10]);
-}
-
-#[test]
-fn urls_are_parsed_and_redacted() {
-    let url = Url::parse("redis://app:secret@host:1/2?prefix=app:");
-
-    assert_eq!(url.scheme(), Some(Scheme::Redis));
-    assert!(Scheme::Redis.is_redis() && Scheme::Redis.has_password());
-    assert_eq!(
-        (url.hosts(), url.path(), url.query()),
-        ("host:1", "/2", Some("prefix=app:"))
-    );
-    let texts = [
-        url.redacted(),
-        url.without_login(),
-        url.title(),
-        url.identity(),
-        url.literal_identity(),
+fn client_info_and_states_keep_their_json() {
+    let client = ClientInfo {
+        host: "h".into(),
+        pid: 7,
+        program: "p".into(),
+        label: None,
+    };
+    let states = [
+        ClaimState::Live,
+        ClaimState::Detached,
+        ClaimState::Cooldown,
+        ClaimState::Revoked,
+        ClaimState::Unreachable,
     ];
-    assert!(
-        texts
-            .iter()
-            .all(|text| text.contains("host") && !text.contains("secret")),
-        "{texts:?}"
+
+    // Other clients read this JSON from the store.
+    let text = r#"{"host":"h","pid":7,"program":"p"}"#;
+    assert_eq!(serde_json::to_string(&client).unwrap(), text);
+    assert_eq!(serde_json::from_str::<ClientInfo>(text).unwrap(), client);
+    assert_eq!(
+        serde_json::json!(states),
+        serde_json::json!(["live", "detached", "cooldown", "revoked", "unreachable"])
     );
-    assert_eq!((url.tls_warning(), url.database_of_user()), (None, None));
-    let rotated = Url::parse("redis://app:other@host:1/2?prefix=app:").credentials_for(&url);
-    assert!(rotated.is_some());
-    let _builder = Client::builder().credentials(|| Ok(Credentials::password("other").user("app")));
-}
-
-#[test]
-fn deprecated_names_still_work() {
-    let about: leasehold::engine::About = About::this_process(None);
-    let party: leasehold::engine::Party = Party::default();
-    let state: leasehold::engine::PartyState = PartyState::Ghost;
-
-    assert_eq!(about, ClientInfo::this_process(None));
-    assert_eq!((party, state), (ClaimInfo::default(), ClaimState::Cooldown));
-    assert_eq!(Failure::Spent, Failure::GrantTooLate);
 }
 
 /// Compile-time checks of trait bounds.

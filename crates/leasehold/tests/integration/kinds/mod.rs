@@ -114,7 +114,7 @@ async fn check_labels(owner: &Client, other: &Client, lock: Lock) {
     let await_label = async |label: Option<&str>| {
         let holder_label = async |client: &Client| {
             let inspection = client.inspect(lock.resource()).await.ok()?;
-            Some(inspection.holders.first()?.about.clone()?.label)
+            Some(inspection.holders.first()?.client_info.clone()?.label)
         };
         for client in [owner, other] {
             let matched = async {

@@ -96,7 +96,7 @@ async fn list_may_exceed_pubsub_output_buffer_limit() {
     let client_entry = ClientRegistry {
         client: 7,
         life: ttl,
-        about: "{}",
+        client_info: "{}",
     };
     let change = |serial| Change {
         claim: ClaimId::new(7, serial),
@@ -146,7 +146,7 @@ async fn list_shows_50_000_locks_of_a_dead_cluster_shard() {
     let header = ClientRegistry {
         client: 7,
         life: Duration::from_secs(600),
-        about: "{}",
+        client_info: "{}",
     };
     let change = |serial: usize| Change {
         claim: ClaimId::new(7, serial as u64),
@@ -224,7 +224,7 @@ fn registry_expires_with_its_longest_ttl() {
         let client = ClientRegistry {
             client,
             life: short,
-            about: "{}",
+            client_info: "{}",
         };
         call_script(&server, &registry(&space, client, &[], &[]));
     };
@@ -359,7 +359,7 @@ async fn a_client_of_an_earlier_version_has_no_report() {
     let old_client = ClientRegistry {
         client: 7,
         life: Duration::from_secs(600),
-        about: info,
+        client_info: info,
     };
     let claim = ClaimId::new(7, 1);
     let age = Duration::ZERO;

@@ -151,7 +151,7 @@ async fn queue_outlives_latest_entry_by_ttl_but_expires() {
     let server = RedisServer::start();
     let client = Client::open(&server.url()).await;
     client.hold("r").await;
-    let entry_ttl = u64::try_from(long_terms().entry_ttl().as_micros()).unwrap();
+    let entry_ttl = u64::try_from(long_terms().entry_ttl.as_micros()).unwrap();
     let ttl = u64::try_from(long_terms().ttl.as_micros()).unwrap();
     let expiry = || {
         // Redis 6.2 has no PEXPIRETIME. A server pause between the two calls increases the sum.
@@ -196,8 +196,8 @@ async fn waiters_keep_order_after_pause_longer_than_entry_ttl() {
     let entry_ttl = std::time::Duration::from_millis(200);
     let send_claim = async |claim, req_no| {
         let mut request = client.claim_req("r", claim, req_no, true);
-        request.terms.place_life = entry_ttl;
-        request.terms.place_margin = entry_ttl / 3;
+        request.terms.entry_ttl = entry_ttl;
+        request.terms.heartbeat_interval = entry_ttl / 3;
         assert!(matches!(
             client.engine.claim(request).await,
             Ok(ClaimReply::Queued(_))

@@ -25,7 +25,7 @@ async fn assert_hand_offs(url: &str, name: &str) {
         Client::connect(url).await.unwrap(),
     ];
     let mut policy = HoldPolicy::with_ttl(TIMEOUT * 30);
-    policy.set_max_heartbeat_interval(TIMEOUT * 3);
+    policy.max_heartbeat_interval = TIMEOUT * 3;
     let kinds: [fn(&Client, &str) -> Lock; 2] = [
         |client, name| client.mutex(name).unwrap(),
         |client, name| client.semaphore(name, 3).unwrap().permits(2),

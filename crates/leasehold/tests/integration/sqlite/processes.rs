@@ -40,8 +40,8 @@ pub fn long_terms() -> LeaseTerms {
     LeaseTerms {
         ttl: second * 90,
         lock_delay: Duration::ZERO,
-        place_life: second * 60,
-        place_margin: second,
+        entry_ttl: second * 60,
+        heartbeat_interval: second,
     }
 }
 
@@ -53,8 +53,8 @@ fn terms(ttl: Duration) -> LeaseTerms {
     LeaseTerms {
         ttl,
         lock_delay: Duration::ZERO,
-        place_life: ttl / 4 * 3,
-        place_margin: ttl / 4,
+        entry_ttl: ttl / 4 * 3,
+        heartbeat_interval: ttl / 4,
     }
 }
 
@@ -110,11 +110,11 @@ impl TestDb {
     }
 
     pub fn client_at(&self, path: &Path) -> Client {
-        Client::open(path, self.0.world().clone(), "test").unwrap()
+        Client::open(path, self.0.runtime().clone(), "test").unwrap()
     }
 
     pub fn try_open(&self) -> Result<Client, Error> {
-        Client::open(&self.path(), self.0.world().clone(), "test")
+        Client::open(&self.path(), self.0.runtime().clone(), "test")
     }
 
     /// Starts a child process that runs a job; see [`run_job`].
@@ -204,10 +204,10 @@ impl TestDb {
     }
 
     pub fn eventually(&self, description: &str, condition: impl Fn() -> bool) {
-        let deadline = self.0.world().now() + MAX_WAIT;
+        let deadline = self.0.runtime().now() + MAX_WAIT;
         while !condition() {
             assert!(
-                self.0.world().now() < deadline,
+                self.0.runtime().now() < deadline,
                 "{description}: not within {MAX_WAIT:?}"
             );
             thread::sleep(Duration::from_millis(10));
@@ -264,7 +264,7 @@ impl Client {
             SqliteEngine::open(&format!("sqlite:{}", path.display()), context)
         };
         // Opening a file awaits nothing.
-        let opened = Requester::open((&runtime, id, info), open)
+        let opened = Requester::open(&runtime, id, info, open)
             .now_or_never()
             .expect("it is opened at once");
         let (engine, events) = opened?;
@@ -364,7 +364,7 @@ impl Client {
             if let ClaimReply::Granted(_) = self.engine.claim(request.clone()).await.unwrap() {
                 return (request.claim, send_times[send_times.len() - 1] + terms.ttl);
             }
-            let heartbeat = self.runtime.now() + terms.heartbeat_interval();
+            let heartbeat = self.runtime.now() + terms.heartbeat_interval;
             while let Some(event) = self.recv(heartbeat.since(self.runtime.now())).await {
                 match event {
                     Event::Granted(Grant {
@@ -372,7 +372,7 @@ impl Client {
                         bound: LeaseSpan::FromClaim(n),
                         ..
                     }) if claim == request.claim => {
-                        return (claim, send_times[n.0 as usize] + terms.entry_ttl());
+                        return (claim, send_times[n.0 as usize] + terms.entry_ttl);
                     }
                     _ => {}
                 }

@@ -95,7 +95,7 @@ struct SharedState {
 }
 
 impl Store for Fixture {
-    fn world(&self) -> &Runtime {
+    fn runtime(&self) -> &Runtime {
         &self.runtime
     }
 
@@ -265,9 +265,9 @@ impl BrokenEngine {
             Flaw::BusyClaimIsQueued => req = with_wait(req, true),
             Flaw::ExpiresEarly => req.terms.ttl = ttl / 4,
             Flaw::NeverExpires => req.terms.ttl = Duration::from_secs(86_400),
-            Flaw::WaitersNeverExpire => req.terms.place_life = Duration::from_secs(86_400),
-            Flaw::MarginIsIgnored => req.terms.place_margin = Duration::ZERO,
-            Flaw::HandOffLastsFullTtl => req.terms.place_life = ttl,
+            Flaw::WaitersNeverExpire => req.terms.entry_ttl = Duration::from_secs(86_400),
+            Flaw::MarginIsIgnored => req.terms.heartbeat_interval = Duration::ZERO,
+            Flaw::HandOffLastsFullTtl => req.terms.entry_ttl = ttl,
             Flaw::LockDelayIsIgnored => req.terms.lock_delay = Duration::ZERO,
             Flaw::AllowsOnlyOneHolder if self.is_held_by_other(&req)? => {
                 return Ok(ClaimReply::Busy(Blocker::default()));

@@ -47,13 +47,12 @@ enum Feature {
 /// Asserts that the engine of `store` has exactly the capabilities in its row of the table.
 #[tokio::main(flavor = "current_thread")]
 pub async fn assert_match_table(name: &str, store: &dyn Store) {
-    let client = (
-        store.world(),
-        store.world().random(),
-        ClientInfo::this_process(None),
-    );
+    let runtime = store.runtime();
+    let info = ClientInfo::this_process(None);
     let open = |context| async move { Ok(store.connect(context).await) };
-    let (engine, _) = Requester::open(client, open).await.unwrap();
+    let (engine, _) = Requester::open(runtime, runtime.random(), info, open)
+        .await
+        .unwrap();
 
     assert_eq!(engine.capabilities(), expected_capabilities(name));
     assert_eq!(
@@ -109,7 +108,7 @@ fn expected_capabilities(name: &str) -> Capabilities {
     expected.push = has_feature(name, Push);
     expected.durability = has_feature(name, Durability);
     expected.keeps_free_locks = has_feature(name, KeepsFreeLocks);
-    expected.set_max_heartbeat_interval(Duration::from_secs(heartbeat_secs));
+    expected.max_heartbeat_interval = Duration::from_secs(heartbeat_secs);
     expected
 }
 
@@ -131,7 +130,7 @@ struct Probe {
 }
 
 impl Store for Probe {
-    fn world(&self) -> &Runtime {
+    fn runtime(&self) -> &Runtime {
         &self.runtime
     }
 

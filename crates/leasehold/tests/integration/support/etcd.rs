@@ -33,7 +33,7 @@ struct Fixture {
 }
 
 impl Store for Fixture {
-    fn world(&self) -> &Runtime {
+    fn runtime(&self) -> &Runtime {
         &self.runtime
     }
 

@@ -21,7 +21,7 @@ struct Fixture {
 }
 
 impl Store for Fixture {
-    fn world(&self) -> &Runtime {
+    fn runtime(&self) -> &Runtime {
         &self.runtime
     }
 
@@ -39,12 +39,12 @@ impl Store for Fixture {
     fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {
         Box::pin(async move {
             let runtime = self.runtime.clone();
-            let about = leasehold::ClientInfo::this_process(None);
+            let client_info = leasehold::ClientInfo::this_process(None);
             let events = leasehold::engine::EventSender::new(|_| {});
             let store = MemoryStore::named(&self.name).engine(Context {
-                world: runtime,
+                runtime,
                 client: 1,
-                about,
+                client_info,
                 events,
             });
             let lock = store.inspect(resource.clone(), Instant::FAR).await.unwrap();

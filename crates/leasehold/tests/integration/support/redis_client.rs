@@ -26,8 +26,8 @@ pub fn long_terms() -> LeaseTerms {
     LeaseTerms {
         ttl: second * 90,
         lock_delay: Duration::ZERO,
-        place_life: second * 60,
-        place_margin: second,
+        entry_ttl: second * 60,
+        heartbeat_interval: second,
     }
 }
 
@@ -68,7 +68,7 @@ impl Client {
             let redis = RedisEngine::connect(url, options, context).await?;
             Ok(opened.insert(redis).clone() as Arc<dyn Engine>)
         };
-        let (engine, events) = Requester::open((&runtime, id, info), open).await?;
+        let (engine, events) = Requester::open(&runtime, id, info, open).await?;
         let redis = opened.expect("the closure has opened the engine");
         Ok(Client {
             engine,

@@ -5,7 +5,7 @@ use super::redis_client::eventually;
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
-use leasehold::engines::redis::quorum::RedlockEngine;
+use leasehold::engines::redis::redlock::RedlockEngine;
 use leasehold::runtime::Runtime;
 use leasehold_wire::Space;
 use leasehold_wire::quorum::QuorumKeys;
@@ -44,7 +44,7 @@ struct Fixture {
 }
 
 impl Store for Fixture {
-    fn world(&self) -> &Runtime {
+    fn runtime(&self) -> &Runtime {
         &self.runtime
     }
 

@@ -52,7 +52,7 @@ impl Database {
 }
 
 impl Store for Database {
-    fn world(&self) -> &Runtime {
+    fn runtime(&self) -> &Runtime {
         &self.runtime
     }
 

@@ -565,6 +565,6 @@ impl Session {
 fn holders(lock: &Inspection) -> Vec<(Option<ClaimId>, ClaimState, Option<ClientInfo>)> {
     let holders = lock.holders.iter();
     holders
-        .map(|holder| (holder.claim, holder.state, holder.about.clone()))
+        .map(|holder| (holder.claim, holder.state, holder.client_info.clone()))
         .collect()
 }

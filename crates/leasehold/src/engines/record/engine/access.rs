@@ -18,7 +18,7 @@ impl Locks {
     /// Executes a request, and returns the state of the record after it. An append takes one round
     /// trip and never conflicts. A `Look` request appends nothing.
     pub(super) async fn access(&self, mut request: AccessRequest) -> Result<AccessReply, Error> {
-        if matches!(request.operation(), AccessOperation::Join { .. }) {
+        if matches!(request.operation, AccessOperation::Join { .. }) {
             // The store replaces the marker with a value that changes when the database fails over,
             // so that readers can tell that the record may have lost writes.
             request.history = self.properties.timeline_marker.into();
@@ -27,7 +27,7 @@ impl Locks {
 
         // An access lease is renewed only rarely, and all locks of this client depend on it.
         let activity = &self.claims.activity;
-        match request.operation() {
+        match request.operation {
             AccessOperation::Look => {}
             AccessOperation::Leave => activity.set_access_lease(Duration::ZERO),
             AccessOperation::Join { .. } | AccessOperation::Renew { .. } => {
@@ -42,13 +42,13 @@ impl Locks {
             scheduler.set_renewing(&name, true);
         }
 
-        // The same request with an operation (`wish`) that changes nothing.
+        // The same request with an operation that changes nothing.
         let read = AccessRequest {
-            wish: AccessOperation::Look,
+            operation: AccessOperation::Look,
             history: "".into(),
             ..request.clone()
         };
-        let stored = if request.operation() == AccessOperation::Look {
+        let stored = if request.operation == AccessOperation::Look {
             self.store.load(&name).await?
         } else {
             // `create` stores this new record if there is none. Otherwise it appends the line.

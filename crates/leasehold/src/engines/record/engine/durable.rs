@@ -65,7 +65,7 @@ fn lease_left(stored: &Stored, claim: ClaimId, token: Option<Token>) -> Option<D
     // A claim can appear twice, while its earlier, expired hold is still in its `lock_delay`. Holds
     // are in the order of their grants, so the last one is the current one.
     let hold = record.holds.iter().rfind(|hold| hold.claim == claim)?;
-    let is_held = matches!(hold.state(), HoldState::Live | HoldState::Detached);
+    let is_held = matches!(hold.state, HoldState::Live | HoldState::Detached);
     (is_held && token.is_none_or(|token| token == hold.token))
         .then(|| hold.lease_end.since(stored.now))
 }

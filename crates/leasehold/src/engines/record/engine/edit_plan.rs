@@ -71,7 +71,7 @@ pub(super) fn combine(candidates: impl Iterator<Item = LineEdit>) -> Vec<LineEdi
 /// A grant or a renewal counts only if the record that the store has returned names the claim.
 pub(super) fn reply_to(line: &LineEdit, edited: &Record, now: Instant) -> Reply {
     let mut holds = edited.holds.iter();
-    let hold = holds.find(|hold| hold.claim == line.claim && hold.state() == HoldState::Live);
+    let hold = holds.find(|hold| hold.claim == line.claim && hold.state == HoldState::Live);
     let bound = LeaseSpan::FromSend(line.terms.ttl);
 
     match (line.action, hold) {
@@ -80,7 +80,7 @@ pub(super) fn reply_to(line: &LineEdit, edited: &Record, now: Instant) -> Reply 
         (EditAction::Renew, Some(_)) => Reply::Renew(Ok(RenewReply::Renewed(Renewed {
             bound,
             block: None,
-            others_wait: !edited.queue().is_empty(),
+            others_wait: !edited.queue.is_empty(),
         }))),
         (_, Some(hold)) => Reply::Claim(Ok(ClaimReply::Granted(Grant {
             claim: line.claim,

@@ -20,8 +20,8 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 const TERMS: LeaseTerms = LeaseTerms {
     ttl: Duration::from_secs(36_000),
     lock_delay: Duration::ZERO,
-    place_life: Duration::from_secs(10_800),
-    place_margin: Duration::from_secs(3600),
+    entry_ttl: Duration::from_secs(10_800),
+    heartbeat_interval: Duration::from_secs(3600),
 };
 
 /// One record, with a clock that stands still. Its notifications are lost.
@@ -93,12 +93,12 @@ impl TestClient {
     fn start_on(id: u64, store: impl RecordStore, runtime: Runtime) -> TestClient {
         let (sender, events) = unbounded_channel();
         let context = Context {
-            world: runtime,
+            runtime,
             client: id,
-            about: ClientInfo::this_process(None),
+            client_info: ClientInfo::this_process(None),
             events: EventSender::new(move |event| drop(sender.send(event))),
         };
-        let claims = Claims::new(context.events.clone(), context.runtime());
+        let claims = Claims::new(context.events.clone(), &context.runtime);
 
         TestClient {
             id,
@@ -223,7 +223,7 @@ async fn late_renewal_is_given_up_by_its_own_ttl() {
     let request = |name: &str, serial, ttl, operation| {
         let terms = LeaseTerms {
             ttl,
-            place_margin: Duration::from_secs(6),
+            heartbeat_interval: Duration::from_secs(6),
             ..TERMS
         };
         Request::new(

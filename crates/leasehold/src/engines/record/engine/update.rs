@@ -128,7 +128,7 @@ fn pad_request(request: &Request, cached: &CachedRecord) -> RecordRequest {
 
     let slack = cached.slack;
     terms.ttl += slack;
-    terms.place_life += slack;
+    terms.entry_ttl += slack;
     if let Operation::Release(ReleaseMode::Own { keep }) = &mut operation
         && !keep.is_zero()
     {

@@ -41,10 +41,10 @@ impl ClaimFacts {
         // A waiter that repeats its request within half a heartbeat interval expects its grant.
         let is_idle = self
             .idle_for
-            .is_some_and(|idle| idle * 2 > self.terms.heartbeat_interval());
+            .is_some_and(|idle| idle * 2 > self.terms.heartbeat_interval);
         let appends_heartbeat = self.options.wait && is_idle && self.store_appends_heartbeats;
         // An extension is appended with any TTL, since a claim sends only one.
-        let is_extension = self.terms.entry_ttl() == self.terms.ttl;
+        let is_extension = self.terms.entry_ttl == self.terms.ttl;
 
         if appends_heartbeat || is_extension {
             return WritePath::Create;
@@ -83,8 +83,8 @@ mod tests {
                 terms: LeaseTerms {
                     ttl: seconds(30),
                     lock_delay: Duration::ZERO,
-                    place_life: seconds(entry_life),
-                    place_margin: seconds(2),
+                    entry_ttl: seconds(entry_life),
+                    heartbeat_interval: seconds(2),
                 },
                 idle_for: idle_for.map(seconds),
                 must_read_first: false,

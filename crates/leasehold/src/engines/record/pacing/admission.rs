@@ -96,7 +96,7 @@ fn stay_limit(limit: usize) -> usize {
 }
 
 fn is_short(record: &Record, now: Instant, turns: u32) -> bool {
-    let entries = record.queue().iter().filter(|entry| now < entry.end);
+    let entries = record.queue.iter().filter(|entry| now < entry.end);
     let permits: u64 = entries.map(|entry| u64::from(entry.permits)).sum();
     permits < u64::from(turns) * u64::from(record.capacity)
 }
@@ -104,12 +104,12 @@ fn is_short(record: &Record, now: Instant, turns: u32) -> bool {
 /// A queue is *long* if a new entry would need heartbeats to get through it.
 pub(super) fn is_long(record: &Record, now: Instant) -> bool {
     let is_old = |entry: &QueueEntry| now.since(entry.since) > entry.margin * 2;
-    record.queue().len() >= MIN_LONG_QUEUE_LEN && is_old(&record.queue()[0])
+    record.queue.len() >= MIN_LONG_QUEUE_LEN && is_old(&record.queue[0])
 }
 
 pub(super) fn waiting_clients(record: &Record) -> BTreeSet<u64> {
     record
-        .queue()
+        .queue
         .iter()
         .map(|entry| entry.claim.client())
         .collect()
@@ -129,7 +129,7 @@ fn has_room_for_latecomer(record: &Record, now: Instant, request: &Request, limi
     let mut refreshed: usize = 0;
     let mut is_ahead = true;
 
-    for entry in record.queue().iter().filter(|entry| now < entry.end) {
+    for entry in record.queue.iter().filter(|entry| now < entry.end) {
         is_ahead &= entry.claim != request.claim;
         if is_latecomer(entry, now) {
             latecomers += usize::from(is_ahead);
@@ -161,7 +161,7 @@ pub(crate) fn entry_of<'a>(
     now: Instant,
     request: &Request,
 ) -> Option<&'a QueueEntry> {
-    let mut entries = record.queue().iter();
+    let mut entries = record.queue.iter();
     entries.find(|entry| entry.claim == request.claim && now < entry.end)
 }
 
@@ -194,7 +194,7 @@ mod tests {
         let entry = |serial| QueueEntry {
             claim: ClaimId::new(1, serial),
             permits: 1,
-            asked: None,
+            original_request: None,
             no: ReqNo(1),
             since: stored.now,
             end: stored.now + HEARTBEAT * 3,
@@ -203,15 +203,15 @@ mod tests {
         };
         let record = Record {
             capacity: 1,
-            places: (0..len).map(entry).collect(),
+            queue: (0..len).map(entry).collect(),
             ..Record::default()
         };
 
         let terms = LeaseTerms {
             ttl: HEARTBEAT * 15,
             lock_delay: Duration::ZERO,
-            place_life: HEARTBEAT * 3,
-            place_margin: HEARTBEAT,
+            entry_ttl: HEARTBEAT * 3,
+            heartbeat_interval: HEARTBEAT,
         };
         let options = ClaimOptions {
             no: ReqNo(number),

@@ -87,7 +87,7 @@ impl Pacer {
         let name = &requests[0].resource;
 
         // A restricted claim that loses a swap has lost the race for a free permit.
-        if !record.queue().is_empty() || self.restriction(&requests[0]).is_some() {
+        if !record.queue.is_empty() || self.restriction(&requests[0]).is_some() {
             self.report_symptom(name, Symptom::Busy);
         }
 

@@ -33,18 +33,18 @@ impl Pacer {
             return 1;
         }
 
-        let heartbeat = request.terms.heartbeat_interval();
+        let heartbeat = request.terms.heartbeat_interval;
         let writes = self
             .store
             .queue_limit
             .len_for(self.rtt.estimate(), heartbeat);
-        if record.queue().len() < writes || !self.edits_waiters(record) {
+        if record.queue.len() < writes || !self.edits_waiters(record) {
             return writes;
         }
 
         // A client refreshes its entries with one edit. If each counted as a write, the waiters of
         // a few clients would stay outside, and lose their order.
-        let per_client = record.queue().len() / waiting_clients(record).len();
+        let per_client = record.queue.len() / waiting_clients(record).len();
         let per_write = per_client.min(MAX_WAITERS_PER_WRITE);
 
         // While the record stays closed, as in a cooldown, each heartbeat can fail a holder's swap.
@@ -77,7 +77,7 @@ impl Pacer {
         let has_time = self.runtime.now() + rtt * SAMPLE_ROUND_TRIPS < request.deadline;
         samples < MIN_SAMPLES
             && is_waiting_claim(request)
-            && record.queue().len() >= limit
+            && record.queue.len() >= limit
             && has_time
     }
 
@@ -93,7 +93,7 @@ impl Pacer {
     /// True if writes beyond the queue limit would pile up behind the lock of the record's row.
     fn has_slow_commits(&self, request: &Request) -> bool {
         self.store.has_costly_edits
-            && self.rtt.commit_time() * SLOW_COMMITS > request.terms.heartbeat_interval()
+            && self.rtt.commit_time() * SLOW_COMMITS > request.terms.heartbeat_interval
     }
 
     pub(crate) fn restriction(&self, request: &Request) -> Option<Restriction> {
@@ -150,7 +150,7 @@ impl Pacer {
 
             // A client whose waiters are all outside the queue cannot report them. But some of
             // those join as latecomers, which takes the queue beyond its limit.
-            if record.queue().len() > limit || record.queue().len() >= facts.max_len {
+            if record.queue.len() > limit || record.queue.len() >= facts.max_len {
                 let marks = &self.claims.events.monitoring().overload_marks;
                 marks.mark(&request.resource, now);
             }
@@ -169,7 +169,7 @@ impl Pacer {
     /// True with a chance of 1 in 2^`halvings`, or less on a slow store.
     fn wins_lottery(&self, request: &Request, halvings: usize) -> bool {
         let rtt = self.rtt.estimate();
-        let is_slow = |trips: &u32| rtt * *trips >= request.terms.heartbeat_interval();
+        let is_slow = |trips: &u32| rtt * *trips >= request.terms.heartbeat_interval;
         let slowness = SLOW_STORE_ROUND_TRIPS.into_iter().filter(is_slow).count();
         self.runtime
             .random()
@@ -191,9 +191,9 @@ impl Pacer {
         let is_full = cached.is_some_and(|cached| {
             let mut record = text::read(&cached.stored).unwrap_or_default();
             record
-                .places
+                .queue
                 .retain(|entry| entry.end.since(cached.stored.now) >= entry.margin);
-            record.queue().len() >= self.queue_limit(&record, &cached.stored, release)
+            record.queue.len() >= self.queue_limit(&record, &cached.stored, release)
         });
         if is_full {
             return;

@@ -24,7 +24,7 @@ impl EditSupport {
     pub(crate) fn may_open(self, record: &Record, now: Instant, text: &str) -> bool {
         let is_supported = match self {
             EditSupport::None => false,
-            EditSupport::Holders => record.queue().is_empty(),
+            EditSupport::Holders => record.queue.is_empty(),
             EditSupport::HoldersAndWaiters => true,
         };
         is_supported && record.is_editable(now) && ClientLines::new(text, "").all_edit(record)

@@ -72,9 +72,9 @@ pub(crate) async fn assert_edits_as_the_core_does<S: RecordStore>(
 
 pub(crate) fn context(events: EventSender) -> Context {
     Context {
-        world: Runtime::with_thread("edits").unwrap(),
+        runtime: Runtime::with_thread("edits").unwrap(),
         client: CLIENT,
-        about: ClientInfo {
+        client_info: ClientInfo {
             host: "h".into(),
             pid: 1,
             program: "p".into(),

@@ -311,7 +311,7 @@ impl LeaseTracker {
         if view
             .holders
             .iter()
-            .all(|holder| holder.state() == HoldState::Cooldown)
+            .all(|holder| holder.state == HoldState::Cooldown)
         {
             // Only *cooldowns* are left: holds that have ended, but still block the lock for
             // `min_hold` or `lock_delay`. A non-blocking acquire cannot wait to measure them, so
@@ -522,8 +522,8 @@ mod tests {
             let terms = LeaseTerms {
                 ttl: MS(TTL),
                 lock_delay: MS(0),
-                place_life: MS(ENTRY_TTL),
-                place_margin: MS(25),
+                entry_ttl: MS(ENTRY_TTL),
+                heartbeat_interval: MS(25),
             };
             let granted = if self.clients[client].holds_until > sent {
                 let renewal = RenewRequest {

@@ -112,11 +112,11 @@ pub(super) async fn check_cluster(
     let seeds = Cluster::parse_url(url, &RedisOptions::new())?;
     let key_space = seeds[0].space.clone();
     let client = Runtime::unique_id();
-    let about = ClientInfo::this_process(None);
+    let client_info = ClientInfo::this_process(None);
     let context = Context {
-        world: runtime.clone(),
+        runtime: runtime.clone(),
         client,
-        about,
+        client_info,
         events: EventSender::new(|_| {}),
     };
 

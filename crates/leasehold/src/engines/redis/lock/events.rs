@@ -43,7 +43,7 @@ impl NodeEventInbox {
 
         let channel = space.channel(context.client);
         ClientContext {
-            runtime: context.runtime().clone(),
+            runtime: context.runtime.clone(),
             subscriber: Subscriber {
                 channel,
                 listener: Arc::new(listener),
@@ -63,9 +63,9 @@ impl Locks {
         inbox: &NodeEventInbox,
     ) -> Arc<Locks> {
         let Context {
-            world: runtime,
+            runtime,
             client,
-            about: client_info,
+            client_info,
             events,
         } = context;
 

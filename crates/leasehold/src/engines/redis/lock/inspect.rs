@@ -189,7 +189,7 @@ fn unreachable_lock(
         let info = ClaimInfo {
             claim: Some(*claim),
             token: entry.token,
-            about: registry.client_info(*claim),
+            client_info: registry.client_info(*claim),
             state: ClaimState::Unreachable,
             ..ClaimInfo::default()
         };
@@ -537,7 +537,7 @@ pub(crate) fn claim_info(
         claim: Some(claim),
         token: entry.and_then(|entry| entry.token),
         since: entry.map(age),
-        about: registry.and_then(|registry| registry.client_info(claim)),
+        client_info: registry.and_then(|registry| registry.client_info(claim)),
         state: if detached {
             ClaimState::Detached
         } else {

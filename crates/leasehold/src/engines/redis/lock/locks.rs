@@ -355,7 +355,7 @@ impl Locks {
             let header = ClientRegistry {
                 client: self.client,
                 life,
-                about: &self.client_info(),
+                client_info: &self.client_info(),
             };
             let call = leasehold_wire::registry(&self.space, header, &[], &[]);
             self.eval(conn, &call, request.deadline).await?;

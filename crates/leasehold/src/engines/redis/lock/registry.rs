@@ -123,7 +123,7 @@ async fn write_delta(
         let header = ClientRegistry {
             client: locks.client,
             life: registry_ttl(max_ttl),
-            about: &info,
+            client_info: &info,
         };
         let call = registry(space, header, to_remove, to_write);
         let reply = locks
@@ -152,7 +152,7 @@ pub(crate) async fn write_entry(locks: &Locks, change: Change, deadline: Instant
     let header = ClientRegistry {
         client: locks.client,
         life,
-        about: &locks.client_info(),
+        client_info: &locks.client_info(),
     };
     let call = registry(&locks.space, header, &[], &[change]);
 
@@ -178,7 +178,7 @@ pub(crate) async fn remove(locks: &Locks, claims: &[ClaimId]) -> bool {
     let header = ClientRegistry {
         client: locks.client,
         life: WRITE_INTERVAL,
-        about: &locks.client_info(),
+        client_info: &locks.client_info(),
     };
     let call = registry(&locks.space, header, claims, &[]);
 

@@ -81,11 +81,11 @@ pub(crate) async fn diagnose(
 
 async fn check_votes(config: Config, runtime: &Runtime) -> Vec<Finding> {
     let client = Runtime::unique_id();
-    let about = ClientInfo::this_process(None);
+    let client_info = ClientInfo::this_process(None);
     let context = Context {
-        world: runtime.clone(),
+        runtime: runtime.clone(),
         client,
-        about,
+        client_info,
         events: EventSender::new(|_| {}),
     };
     let quorum = Quorum::new(config, &context);

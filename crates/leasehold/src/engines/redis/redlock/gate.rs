@@ -102,8 +102,7 @@ impl Quorum {
             // A gate that was granted or refreshed within the last heartbeat interval needs no
             // further round trip.
             let now = self.runtime.now();
-            let is_fresh =
-                |held_at: Instant| now.since(held_at) < request.terms.heartbeat_interval();
+            let is_fresh = |held_at: Instant| now.since(held_at) < request.terms.heartbeat_interval;
             if open.gate.server == Some(server) && open.gate.held_at.is_some_and(is_fresh) {
                 return Ok(true);
             }

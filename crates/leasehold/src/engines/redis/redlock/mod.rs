@@ -415,7 +415,7 @@ impl Quorum {
             Quorum {
                 members: targets.into_iter().map(new_member).collect(),
                 space,
-                runtime: context.runtime().clone(),
+                runtime: context.runtime.clone(),
                 events: context.events.clone(),
                 max_ttl,
                 ballots: Mutex::default(),

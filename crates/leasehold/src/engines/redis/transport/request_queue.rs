@@ -275,8 +275,8 @@ mod tests {
             let terms = LeaseTerms {
                 ttl,
                 lock_delay: Duration::ZERO,
-                place_life: ttl,
-                place_margin: ttl,
+                entry_ttl: ttl,
+                heartbeat_interval: ttl,
             };
 
             for (kind, name) in requests
