@@ -45,8 +45,8 @@ pub use local_queue::{LocalQueue, QueueEvent, QueueOptions, Ticket};
 pub use name::{NameError, ResourceName};
 pub use policy::{Durability, HoldPolicy, PolicyError, Renewal};
 pub use request::{
-    Block, Blocker, ClaimOptions, ClaimReply, Grant, LeaseSpan, LeaseTerms, Operation, ReleaseMode,
-    ReleaseReply, RenewReply, Renewed,
+    Block, Blocker, ClaimOptions, ClaimReply, Confirmation, Grant, LeaseSpan, LeaseTerms,
+    Operation, ReleaseMode, ReleaseReply, RenewReply, Renewed,
 };
 pub use table::Table;
 pub use time::Instant;

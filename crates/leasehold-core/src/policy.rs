@@ -52,9 +52,6 @@ pub struct HoldPolicy {
     /// A holder renews after a third of its lease, and at least this often. Default: no limit.
     #[doc(hidden)]
     pub longest_renewal_interval: Duration,
-    /// True if `durability` does not apply to the renewals of a task that already has the lock.
-    #[doc(hidden)]
-    pub confirms_only_grants: bool,
 }
 
 impl Default for HoldPolicy {
@@ -68,7 +65,6 @@ impl Default for HoldPolicy {
             durability: Durability::Server,
             max_heartbeat_interval: HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL,
             longest_renewal_interval: Duration::MAX,
-            confirms_only_grants: false,
         }
     }
 }

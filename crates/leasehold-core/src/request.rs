@@ -5,6 +5,7 @@
 //! passes the lock to other tasks of its process without a request.
 
 use crate::claim::{ClaimId, ReqNo};
+use crate::policy::Durability;
 use crate::token::Token;
 use core::time::Duration;
 
@@ -57,6 +58,33 @@ impl LeaseTerms {
     /// twentieth of the TTL, and 250 ms at most. A hold can start with that much less than its TTL.
     pub fn max_extension_age(&self) -> Duration {
         (self.ttl / 20).min(Duration::from_millis(250))
+    }
+}
+
+/// What a store waits for before it confirms a grant or a renewal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Confirmation {
+    /// Nothing: the server's own write is enough.
+    #[default]
+    None,
+    /// One replica, if one is online. The renewals of a task that has the lock wait for nothing, so
+    /// that a hung replica costs no holder its lock.
+    OnlineReplica,
+    /// This many replicas.
+    Replicas(u8),
+    /// The server's disk.
+    Fsync,
+}
+
+impl Confirmation {
+    /// Returns what a lock with `durability` waits for, if this is the default of its store.
+    #[must_use]
+    pub fn overridden_by(self, durability: Durability) -> Confirmation {
+        match durability {
+            Durability::Server | Durability::Replicas(0) => self,
+            Durability::Replicas(count) => Confirmation::Replicas(count),
+            Durability::Fsync => Confirmation::Fsync,
+        }
     }
 }
 

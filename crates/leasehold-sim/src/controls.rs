@@ -12,10 +12,10 @@ use crate::executor::now;
 use crate::guarantee::Guarantee;
 use crate::scenario::lock_index;
 use leasehold::engine::{
-    Capabilities, Context, Engine, EngineFuture, Event, EventSender, Inspection, Operation, Reply,
+    Capabilities, Confirmation, Context, Engine, EngineFuture, Event, Inspection, Operation, Reply,
     Request,
 };
-use leasehold::{ClaimId, Durability, Error, Instant, ResourceName, Token};
+use leasehold::{ClaimId, Error, Instant, ResourceName, Token};
 use leasehold_core::{
     ClaimOptions, ClaimReply, LeaseSpan, ReleaseMode, ReleaseReply, RenewReply, Renewed, ReqNo,
 };
@@ -141,13 +141,16 @@ struct BuggyEngine {
 pub(crate) async fn open(
     bug: Control,
     url: &str,
-    context: Context,
+    mut context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
     let state = Arc::<Mutex<BugState>>::default();
     let sender = context.events.clone();
     let shared_state = Arc::clone(&state);
     let runtime = context.runtime.clone();
-    let events = EventSender::new(move |mut event| {
+    context.events = context.events.redirected(move |mut event| {
+        if event.is_immediate() {
+            return sender.send(event);
+        }
         if is_late_renewal(&lock(&shared_state), &event, runtime.now()) {
             return;
         }
@@ -155,8 +158,7 @@ pub(crate) async fn open(
         sender.send(event);
         follow_up.into_iter().for_each(|event| sender.send(event));
     });
-    let events = leasehold::simulation::forward_next_in_line(events, context.events.clone());
-    let engine = leasehold::simulation::open(url, Context { events, ..context }).await?;
+    let engine = leasehold::simulation::open(url, context).await?;
     Ok(Arc::new(BuggyEngine { bug, engine, state }))
 }
 
@@ -264,7 +266,7 @@ impl Engine for BuggyEngine {
             (Control::OverlongLease, _) => request.terms.ttl *= 5,
             (Control::EarlyExpiry, _) => request.terms.ttl = ttl * 9 / 10,
             (Control::IgnoredLockDelay, _) => request.terms.lock_delay = Duration::ZERO,
-            (Control::IgnoredDurability, _) => request.durability = Durability::Server,
+            (Control::IgnoredDurability, _) => request.confirmation = Confirmation::None,
             (Control::NoQueue, Operation::Claim(options)) => {
                 request.operation = Operation::Claim(ClaimOptions {
                     wait: false,

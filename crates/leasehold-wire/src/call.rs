@@ -172,7 +172,7 @@ pub fn raise_and_claim(keys: Keys, id: ClaimId, terms: LeaseTerms, options: Clai
 }
 
 /// Releases a hold without a cooldown, and also notifies the waiter behind the new holder. See
-/// [`next_in_line`](crate::next_in_line).
+/// [`Push::NextInLine`](crate::Push::NextInLine).
 pub fn release_hot(keys: Keys, claim: ClaimId) -> Call {
     let keep = Duration::ZERO;
     let mut call = release(keys, claim, ReleaseMode::Own { keep });

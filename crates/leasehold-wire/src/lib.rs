@@ -26,6 +26,6 @@ pub use cluster::SlotRange;
 pub use keys::{Keys, PrefixError, SLOTS, Space, slot};
 pub use reply::{
     ClaimOutcome, LockState, LockView, Malformed, NativeOutcome, Push, Record, RegistryEntry,
-    ReleaseOutcome, RenewOutcome, Reply, WaiterView, counter, next_in_line,
+    ReleaseOutcome, RenewOutcome, Reply, WaiterView, counter,
 };
 pub use scripts::{Script, scripts};

@@ -433,6 +433,8 @@ pub enum Push {
     Revoked(ClaimId),
     /// The holder has released, and this claim should repeat its request now.
     AskAgain(ClaimId),
+    /// The claim is next in line for a hot lock.
+    NextInLine(ClaimId),
 }
 
 impl Push {
@@ -442,6 +444,7 @@ impl Push {
         let push = match (fields.next()?, fields.next()?.parse().ok()?) {
             ("revoked", claim) => Push::Revoked(claim),
             ("again", claim) => Push::AskAgain(claim),
+            ("next", claim) => Push::NextInLine(claim),
             ("granted", claim) => Push::Granted {
                 claim,
                 ask: ReqNo(fields.next()?.parse().ok()?),
@@ -453,13 +456,6 @@ impl Push {
 
         fields.next().is_none().then_some(push)
     }
-}
-
-/// Reads the message that a claim is next in line for a hot lock; `None` for any other message.
-// Not a `Push`: a new variant would break programs that match on all of them.
-pub fn next_in_line(message: &[u8]) -> Option<ClaimId> {
-    let text = std::str::from_utf8(message).ok()?;
-    text.strip_prefix("next ")?.parse().ok()
 }
 
 /// An entry of a client's *registry*, the hash that shows its claims to `list`.

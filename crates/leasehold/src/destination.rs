@@ -378,12 +378,7 @@ mod tests {
         let runtime = Runtime::with_thread("urls").unwrap();
         let client_info = ClientInfo::this_process(None);
         let events = EventSender::new(|_| {});
-        let context = Context {
-            runtime,
-            client: 1,
-            client_info,
-            events,
-        };
+        let context = Context::new(runtime, 1, client_info, events);
         destination(url, &context).map_err(|error| error.to_string())
     }
 

@@ -9,11 +9,13 @@ use std::sync::OnceLock;
 /// Parses the URL of any store.
 pub fn url(url: &str) {
     static CONTEXT: OnceLock<Context> = OnceLock::new();
-    let context = CONTEXT.get_or_init(|| Context {
-        runtime: Runtime::with_thread("fuzzing").expect("a thread can be spawned"),
-        client: 1,
-        client_info: ClientInfo::this_process(None),
-        events: EventSender::new(|_| {}),
+    let context = CONTEXT.get_or_init(|| {
+        Context::new(
+            Runtime::with_thread("fuzzing").expect("a thread can be spawned"),
+            1,
+            ClientInfo::this_process(None),
+            EventSender::new(|_| {}),
+        )
     });
     let _ = destination(url, context);
 }

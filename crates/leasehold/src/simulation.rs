@@ -1,6 +1,6 @@
 //! Internals for the `leasehold-sim` crate, which are not part of the public API.
 
-use crate::engine::{Context, Engine, EventSender};
+use crate::engine::{Context, Engine};
 use crate::error::Error;
 use std::sync::Arc;
 
@@ -16,9 +16,4 @@ pub use crate::runtime::hooks::{Boxed, NetworkRequest, NetworkResponse, Simulato
 /// Dropping the future leaves nothing behind.
 pub async fn open(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     crate::engines::open(url, context).await
-}
-
-/// Lets the waiters of a wrapped engine extend their queue entries, as without the wrapper.
-pub fn forward_next_in_line(inner: EventSender, outer: EventSender) -> EventSender {
-    inner.with_next_in_line_handler(move |claim| outer.next_in_line(claim))
 }

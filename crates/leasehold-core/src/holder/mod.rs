@@ -41,9 +41,9 @@ mod tests;
 
 use crate::claim::{ClaimId, PermitRequest, ReqNo};
 use crate::lease::Timing;
-use crate::policy::{Durability, HoldPolicy, Renewal};
+use crate::policy::{HoldPolicy, Renewal};
 use crate::request::{
-    Blocker, ClaimOptions, ClaimReply, Grant, LeaseTerms, ReleaseReply, RenewReply,
+    Blocker, ClaimOptions, ClaimReply, Confirmation, Grant, LeaseTerms, ReleaseReply, RenewReply,
 };
 use crate::time::Instant;
 use crate::token::Token;
@@ -95,6 +95,8 @@ pub struct Start {
     pub want: PermitRequest,
     /// The policy of the hold.
     pub policy: HoldPolicy,
+    /// What its grant waits for: the durability of the policy, or else the default of the store.
+    pub confirmation: Confirmation,
     /// How deadlines are computed.
     pub timing: Timing,
     /// How long to wait for the lock.
@@ -153,8 +155,8 @@ pub struct Request {
     pub no: ReqNo,
     /// The operation and its parameters.
     pub verb: Verb,
-    /// Where its effect must be stored before the store confirms it.
-    pub durability: Durability,
+    /// What the store waits for before it replies.
+    pub confirmation: Confirmation,
     /// When the request times out.
     pub io_deadline: Instant,
 }
@@ -290,7 +292,12 @@ impl Start {
 
     /// True if the replicas or the disk must confirm a grant.
     fn is_durable(&self) -> bool {
-        self.policy.durability != Durability::Server
+        self.confirmation != Confirmation::None
+    }
+
+    /// True if the renewals of a task that already has the lock are not confirmed.
+    fn confirms_only_grants(&self) -> bool {
+        self.confirmation == Confirmation::OnlineReplica
     }
 }
 
@@ -653,22 +660,22 @@ impl<E: RequestError> Holder<E> {
             Verb::Release { .. } => self.calls.release = Some(call),
         }
 
-        let durability = if is_confirmed {
-            self.params.policy.durability
+        let confirmation = if is_confirmed {
+            self.params.confirmation
         } else {
-            Durability::Server
+            Confirmation::None
         };
         Request {
             no,
             verb,
-            durability,
+            confirmation,
             io_deadline: call.io_deadline,
         }
     }
 
-    /// True if the policy's durability applies to this request.
+    /// True if the store must confirm this request.
     fn needs_confirmation(&self, verb: Verb) -> bool {
-        if !self.params.policy.confirms_only_grants {
+        if !self.params.confirms_only_grants() {
             return true;
         }
 
@@ -699,7 +706,7 @@ impl<E: RequestError> Holder<E> {
             // The reply waits until the server has synced its disk. The server may do so only once
             // a second, and the confirmations of other locks may be ahead of this one.
             (_, Verb::Claim(_) | Verb::Renew { .. })
-                if self.params.policy.durability == Durability::Fsync =>
+                if self.params.confirmation == Confirmation::Fsync =>
             {
                 (self.params.policy.ttl / 3).min(Duration::from_secs(3))
             }

@@ -36,6 +36,7 @@ use crate::holder::{
 use crate::lease::Timing;
 use crate::policy::HoldPolicy;
 use crate::request::Blocker;
+use crate::request::Confirmation;
 use crate::time::Instant;
 use crate::token::Token;
 use crate::window::SlotRequest;
@@ -59,6 +60,8 @@ pub struct QueueOptions {
     pub want: PermitRequest,
     /// The policy of each hold.
     pub policy: HoldPolicy,
+    /// See [`Start::confirmation`].
+    pub confirmation: Confirmation,
     /// How deadlines are computed.
     pub timing: Timing,
     /// False if the claim sends exactly one request, and never queues in the store.
@@ -197,6 +200,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         let QueueOptions {
             want,
             policy,
+            confirmation,
             timing,
             waits,
             full_ttl,
@@ -205,6 +209,7 @@ impl<T, E: RequestError> LocalQueue<T, E> {
             claim,
             want,
             policy,
+            confirmation,
             timing,
             wait: if waits {
                 Wait::Until(Instant::FAR)

@@ -11,8 +11,8 @@ use leasehold_wire::quorum::{
     quorum_withdraw, vote,
 };
 use leasehold_wire::{
-    Call, Keys, Push, Reply, Space, claim, next_in_line, probe, raise, raise_and_claim, raise_to,
-    release, release_batch, release_hot, renew, renew_batch,
+    Call, Keys, Push, Reply, Space, claim, probe, raise, raise_and_claim, raise_to, release,
+    release_batch, release_hot, renew, renew_batch,
 };
 use std::time::Duration;
 
@@ -500,13 +500,7 @@ fn next_in_line_is_notified_on_its_own_channel() {
         panic!("a message")
     };
     let message = to_text(&items[2]);
-    assert_eq!(next_in_line(message.as_bytes()), Some(next));
-    assert_eq!(
-        Push::read(message.as_bytes()),
-        None,
-        "old clients ignore it"
-    );
-    assert_eq!(next_in_line(format!("again {next}").as_bytes()), None);
+    assert_eq!(Push::read(message.as_bytes()), Some(Push::NextInLine(next)));
 }
 
 #[test]

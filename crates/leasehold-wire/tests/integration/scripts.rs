@@ -408,6 +408,7 @@ impl RandomWalk {
             let next = || next_push(&mut self.messages);
             match std::iter::repeat_with(next).find(|push| !matches!(push, Push::AskAgain(_))) {
                 None | Some(Push::AskAgain(_)) => unreachable!("these are skipped"),
+                Some(Push::NextInLine(claim)) => panic!("{claim} is next after a plain release"),
                 Some(Push::Revoked(claim)) => {
                     assert!(expected.revoked.contains(&claim), "{claim} was not revoked")
                 }

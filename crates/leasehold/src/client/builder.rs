@@ -245,6 +245,7 @@ impl ClientBuilder {
             client: Runtime::unique_id(),
             client_info,
             events: router.event_sender().with_read_only(self.read_only),
+            labels: router.labels.clone(),
         };
         let client_id = context.client;
 

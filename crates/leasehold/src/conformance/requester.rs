@@ -37,29 +37,22 @@ impl Requester {
         let replies = Arc::new(PendingReplies::default());
         let (sender, receiver) = unbounded_channel();
         let pending = Arc::clone(&replies);
+        let capacities = Arc::<Mutex<HashMap<_, _>>>::default();
+        let reported = Arc::clone(&capacities);
         let events = EventSender::new(move |event| match event {
             Event::Reply {
                 claim,
                 number,
                 reply,
             } => pending.deliver(claim, number, reply),
+            Event::Capacity { claim, in_use } => drop(reported.locked().insert(claim, in_use)),
+            // These hints only tune a driver.
+            Event::NextInLine(_) | Event::Parked(..) | Event::Symptom(..) => {}
             // The test may have ended.
             event => drop(sender.send(event)),
         });
 
-        let capacities = Arc::<Mutex<HashMap<_, _>>>::default();
-        let reported = Arc::clone(&capacities);
-        let events = events.with_capacity_handler(move |claim, in_use| {
-            reported.locked().insert(claim, in_use);
-        });
-
-        let engine = open(Context {
-            runtime: runtime.clone(),
-            client,
-            client_info,
-            events,
-        })
-        .await?;
+        let engine = open(Context::new(runtime.clone(), client, client_info, events)).await?;
         Ok((
             Requester {
                 engine,

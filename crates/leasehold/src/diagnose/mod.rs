@@ -15,7 +15,7 @@ pub use crate::finding::{Finding, Severity};
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind};
-use crate::finding::{DENIAL_PHRASE, NO_TABLES_TITLE};
+use crate::finding::FindingCause;
 use crate::runtime::{self, Runtime};
 use crate::url::libpq_tls::LibpqTls;
 use crate::url::{Scheme, Url, clean_url, with_comment_hint};
@@ -310,12 +310,12 @@ fn forbids_locks(finding: &Finding) -> bool {
         "postgres.publication" => finding.severity == Severity::Warning,
         // A script that is denied halfway may leave keys without an expiry.
         "redis.rights.locks" | "redis.rights.looking" | "redis.rights.keys" => {
-            finding.severity != Severity::Ok && finding.title.contains(DENIAL_PHRASE)
+            finding.cause == Some(FindingCause::Denied)
         }
         "sqlite.file" => !matches!(finding.severity, Severity::Ok | Severity::Note),
         // An empty database may belong to an application that has not run its first migration yet,
         // so the test must not create tables in it.
-        "sqlite.schema" if finding.title == NO_TABLES_TITLE => true,
+        "sqlite.schema" if finding.cause == Some(FindingCause::NoTables) => true,
         "sqlite.owner" => finding.severity != Severity::Ok,
         id => id.starts_with("sqlite.") && finding.severity == Severity::Danger,
     }

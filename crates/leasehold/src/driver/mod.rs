@@ -34,13 +34,13 @@ pub(crate) use renew::lease_terms;
 pub(crate) use resume::ResumedHold;
 
 use crate::engine::labels::Labels;
-use crate::engine::{Engine, Event, EventSender, Monitoring, PendingReplies, UrlReplicas};
+use crate::engine::{Engine, Event, EventSender, Monitoring, PendingReplies};
 use crate::error::Error;
 use crate::observers::observer::{EventKind, LockEvent};
 use crate::runtime::{Runtime, Unpoisoned};
 use crate::weak_map::WeakMap;
 use admission::Windows;
-use leasehold_core::{ClaimId, Failed, Input, Instant, RequestError, Timing};
+use leasehold_core::{ClaimId, Confirmation, Failed, Input, Instant, RequestError, Timing};
 use next_in_line::HotReleases;
 use overload::Overloads;
 use queue::LockQueue;
@@ -70,11 +70,12 @@ pub(crate) struct Driver {
     runtime: Runtime,
     client_id: u64,
     timing: Timing,
-    url_replicas: Option<UrlReplicas>,
+    /// What a lock waits for unless it has a durability of its own.
+    confirmation: Confirmation,
     observers: Observers,
     /// The labels of single claims, which the engine adds to the client info that it stores.
     labels: Labels,
-    overloads: Arc<Overloads>,
+    overloads: Overloads,
     /// The counts of holds and the progress of a list, for `top` and the dashboard.
     pub(crate) monitoring: Arc<Monitoring>,
     /// The queue of each unfinished claim.
@@ -114,47 +115,20 @@ pub(crate) struct DriverParts {
 #[derive(Clone, Default)]
 pub(crate) struct EventRouter {
     driver: Arc<OnceLock<Weak<Driver>>>,
-    labels: Labels,
-    overloads: Arc<Overloads>,
+    pub(crate) labels: Labels,
     monitoring: Arc<Monitoring>,
 }
 
 impl EventRouter {
     pub(crate) fn event_sender(&self) -> EventSender {
         let router = self.clone();
-        let capacity_router = self.clone();
-        let park_router = self.clone();
         let events = EventSender::new(move |event| {
             if let Some(driver) = router.driver() {
                 driver.deliver(event);
             }
         });
 
-        let events = events.with_monitoring(Arc::clone(&self.monitoring));
-        events
-            .with_labels(self.labels.clone())
-            .with_park_handler(move |claim, reason| {
-                if let Some(driver) = park_router.driver() {
-                    driver.park(claim, reason);
-                }
-            })
-            .with_next_in_line_handler(self.route(Driver::on_next_in_line))
-            .with_overloads(self.overloads.clone())
-            .with_capacity_handler(move |claim, in_use| {
-                if let Some(driver) = capacity_router.driver() {
-                    driver.report_capacity(claim, in_use);
-                }
-            })
-    }
-
-    /// Returns a handler that calls `method` for as long as the driver exists.
-    fn route(&self, method: fn(&Arc<Driver>, ClaimId)) -> impl Fn(ClaimId) + use<> {
-        let router = self.clone();
-        move |claim| {
-            if let Some(driver) = router.driver() {
-                method(&driver, claim);
-            }
-        }
+        events.with_monitoring(Arc::clone(&self.monitoring))
     }
 
     fn driver(&self) -> Option<Arc<Driver>> {
@@ -168,14 +142,14 @@ impl Driver {
         let driver = Arc::new(Driver {
             #[cfg(feature = "_simulation")]
             deadline_task: deadlines::DeadlineTask::start(&parts.runtime),
-            url_replicas: parts.engine.capabilities().url_replicas,
+            confirmation: parts.engine.capabilities().confirmation,
             engine: parts.engine,
             runtime: parts.runtime,
             client_id: parts.client_id,
             timing: parts.timing,
             observers: parts.observers,
             labels: router.labels.clone(),
-            overloads: router.overloads.clone(),
+            overloads: Overloads::default(),
             monitoring: Arc::clone(&router.monitoring),
             live_claims: Mutex::default(),
             is_shut_down: AtomicBool::new(false),
@@ -303,6 +277,12 @@ impl Driver {
                 self.report(claim, EventKind::ServerFailed(server))
             }
             Event::Unprotected(claim) => self.report(claim, EventKind::Unprotected),
+            Event::NextInLine(claim) => self.on_next_in_line(claim),
+            Event::Capacity { claim, in_use } => self.report_capacity(claim, in_use),
+            Event::Parked(claim, reason) => Arc::clone(self).park(claim, reason),
+            Event::Symptom(name, symptom) => {
+                self.overloads.on_symptom(&name, symptom, &self.runtime)
+            }
         }
     }
 

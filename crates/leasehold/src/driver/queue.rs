@@ -20,6 +20,7 @@ use crate::error::Error;
 use crate::observers::observer::EventKind;
 use crate::outcome::{Failure, Released};
 use crate::runtime::Unpoisoned;
+use leasehold_core::overload::Restriction;
 use leasehold_core::{
     ClaimId, Event, Failed, Grant, Input, Instant, LocalQueue, QueueEvent, QueueOptions,
     ReleaseMode, ReqNo, Ticket, Verb,
@@ -73,6 +74,7 @@ pub(super) struct ClaimEntry {
     pub(super) started_at: Instant,
     pub(super) slot: ClaimSlot,
     pub(super) wait: WaitStage,
+    pub(super) restriction: Option<Restriction>,
     /// When its next task times out, as far as the engine knows.
     pub(super) wait_deadline: Instant,
     /// When its last task gave up in the store's queue.
@@ -124,7 +126,8 @@ impl LockQueue {
     pub(super) fn new(spec: LockSpec, mode: QueueMode, driver: &Driver) -> Arc<LockQueue> {
         let options = QueueOptions {
             want: spec.permits,
-            policy: driver.with_url_replicas(spec.policy),
+            policy: spec.policy,
+            confirmation: driver.confirmation(&spec.policy),
             timing: driver.timing,
             waits: mode == QueueMode::Wait,
             full_ttl: spec.full_ttl,
@@ -384,6 +387,7 @@ impl QueueStep<'_> {
             slot,
             started_at: now,
             wait: WaitStage::Unanswered,
+            restriction: None,
             wait_deadline: Instant::FAR,
             abandoned_at: None,
             hold: None,
@@ -454,7 +458,8 @@ impl QueueStep<'_> {
                 *permits
             },
             terms,
-            durability: request.durability,
+            confirmation: request.confirmation,
+            restriction: self.restriction_of(claim),
             operation,
             awaited: self.awaited && !is_renewal,
             deadline: request.io_deadline,

@@ -4,7 +4,7 @@ use super::Driver;
 use super::hold::ActiveHold;
 use crate::engine::{Operation, Request};
 use crate::error::Error;
-use leasehold_core::{HoldPolicy, LeaseTerms, PermitRequest, RenewReply};
+use leasehold_core::{Confirmation, HoldPolicy, LeaseTerms, PermitRequest, RenewReply};
 
 impl Driver {
     /// Returns the permit request of a renewal that keeps all permits. On an engine without
@@ -17,12 +17,9 @@ impl Driver {
         }
     }
 
-    /// Returns the policy with the durability that the store's URL gives to every lock.
-    pub(crate) fn with_url_replicas(&self, policy: HoldPolicy) -> HoldPolicy {
-        match self.url_replicas {
-            Some(replicas) => replicas.apply(policy),
-            None => policy,
-        }
+    /// Returns what the grants of a lock with this policy wait for.
+    pub(crate) fn confirmation(&self, policy: &HoldPolicy) -> Confirmation {
+        self.confirmation.overridden_by(policy.durability)
     }
 
     /// Sends a renewal and waits for its reply.

@@ -6,12 +6,9 @@
 //! until the mutex is unlocked.
 
 use super::Reply;
-use super::labels::Labels;
-use super::overload::OverloadDetector;
 use super::overload_marks::OverloadMarks;
 use super::usage::UsageCounter;
-use leasehold_core::overload::Restriction;
-use leasehold_core::{ClaimId, Grant, Instant, ReqNo};
+use leasehold_core::{ClaimId, Grant, ReqNo, ResourceName};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::fmt;
@@ -41,33 +38,63 @@ pub enum Event {
     /// The store is down, and the hold only excludes other tasks of this process. This happens only
     /// with the fallback `LocalUnsafe`.
     Unprotected(ClaimId),
+    /// The waiter is next in line for a hot lock, and may extend its queue entry. A claim that
+    /// awaits the reply to its release stands for this client's next claim.
+    NextInLine(ClaimId),
+    /// The claim expects a different number of permits than the resource has. One event per claim
+    /// is enough, and exclusive claims need none.
+    Capacity {
+        /// The claim that disagrees.
+        claim: ClaimId,
+        /// The number of permits that the resource has.
+        in_use: u32,
+    },
+    /// The reply to the claim will take long, so its slot in the client's window can serve another
+    /// lock.
+    Parked(ClaimId, Parked),
+    /// The lock may be overloaded.
+    Symptom(ResourceName, Symptom),
+}
+
+impl Event {
+    /// True if the event is never deferred. An engine may send it while it holds any mutex, so its
+    /// receiver must not lock a queue or call an engine.
+    pub fn is_immediate(&self) -> bool {
+        matches!(
+            self,
+            Event::Capacity { .. } | Event::Parked(..) | Event::Symptom(..)
+        )
+    }
 }
 
 /// Delivers the events of one engine. Clones share the receiver.
 ///
-/// An engine may use it anywhere, even inside [`Engine::send`](super::Engine::send), but never
-/// while holding a mutex that `send` takes. Events may be delayed, duplicated or lost: the library
-/// resends its requests on a timer.
+/// An engine may use it anywhere, even inside [`Engine::send`](super::Engine::send), but only
+/// for [immediate](Event::is_immediate) events while holding a mutex that `send` takes. Events may
+/// be delayed, duplicated or lost: the library resends its requests on a timer.
 #[derive(Clone)]
 pub struct EventSender {
     deliver: Arc<dyn Fn(Event) + Send + Sync>,
-    /// Receives [`EventSender::capacity`] reports; `None` if they cannot reach an observer.
-    on_capacity: Option<Arc<dyn Fn(ClaimId, u32) + Send + Sync>>,
-    on_parked: Option<Arc<dyn Fn(ClaimId, Parked) + Send + Sync>>,
-    on_next_in_line: Option<Arc<dyn Fn(ClaimId) + Send + Sync>>,
-    overloads: Option<Arc<dyn OverloadDetector>>,
-    labels: Labels,
     monitoring: Arc<Monitoring>,
     read_only: bool,
 }
 
 /// Why a reply may take long although the store is not overloaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Parked {
+pub enum Parked {
     /// The store has executed the request, and its replicas or its disk have yet to confirm it.
     UntilDurable,
     /// The request waits for other writers of the same lock's record.
     BehindWriters,
+}
+
+/// A sign that a lock may be overloaded.
+#[derive(Clone, Copy, Debug)]
+pub enum Symptom {
+    /// The store has shown the lock as busy to a request that may delay later ones.
+    Busy,
+    /// No task has taken a grant, or a withdrawal has competed with other writes.
+    WastedWrite,
 }
 
 /// Data for monitors, shared by the driver and the engine of one client.
@@ -89,62 +116,9 @@ impl EventSender {
     pub fn new(deliver: impl Fn(Event) + Send + Sync + 'static) -> EventSender {
         EventSender {
             deliver: Arc::new(deliver),
-            on_capacity: None,
-            on_parked: None,
-            on_next_in_line: None,
-            overloads: None,
-            labels: Labels::default(),
             monitoring: Arc::default(),
             read_only: false,
         }
-    }
-
-    pub(crate) fn with_capacity_handler(
-        self,
-        handler: impl Fn(ClaimId, u32) + Send + Sync + 'static,
-    ) -> EventSender {
-        EventSender {
-            on_capacity: Some(Arc::new(handler)),
-            ..self
-        }
-    }
-
-    pub(crate) fn with_park_handler(
-        self,
-        handler: impl Fn(ClaimId, Parked) + Send + Sync + 'static,
-    ) -> EventSender {
-        EventSender {
-            on_parked: Some(Arc::new(handler)),
-            ..self
-        }
-    }
-
-    pub(crate) fn with_next_in_line_handler(
-        self,
-        handler: impl Fn(ClaimId) + Send + Sync + 'static,
-    ) -> EventSender {
-        EventSender {
-            on_next_in_line: Some(Arc::new(handler)),
-            ..self
-        }
-    }
-
-    pub(crate) fn with_overloads(self, detector: Arc<dyn OverloadDetector>) -> EventSender {
-        let overloads = Some(detector);
-        EventSender { overloads, ..self }
-    }
-
-    pub(crate) fn overloads(&self) -> Option<&dyn OverloadDetector> {
-        self.overloads.as_deref()
-    }
-
-    pub(crate) fn restriction(&self, claim: ClaimId, now: Instant) -> Option<Restriction> {
-        let restriction = self.overloads()?.restriction(claim)?;
-        (now < restriction.ends_at).then_some(restriction)
-    }
-
-    pub(crate) fn with_labels(self, labels: Labels) -> EventSender {
-        EventSender { labels, ..self }
     }
 
     pub(crate) fn with_monitoring(self, monitoring: Arc<Monitoring>) -> EventSender {
@@ -155,15 +129,12 @@ impl EventSender {
         &self.monitoring
     }
 
-    /// For an engine that wraps another: returns a sender that delivers events as `self` does, and
-    /// takes all else from `outer`. So [`EventSender::capacity`] reports go to `outer`, and the
-    /// inner engine sees the client's labels, its usage counts and whether it is read-only.
-    pub fn and_capacity_to(self, outer: &EventSender) -> EventSender {
+    /// For an engine that wraps another: returns a sender for the same client, which passes each
+    /// event to `deliver` instead.
+    pub fn redirected(&self, deliver: impl Fn(Event) + Send + Sync + 'static) -> EventSender {
         EventSender {
-            deliver: self.deliver,
-            // A wrapper may rely on each claim's `entry_ttl` being constant, as the fallback does.
-            on_next_in_line: self.on_next_in_line,
-            ..outer.clone()
+            deliver: Arc::new(deliver),
+            ..self.clone()
         }
     }
 
@@ -177,43 +148,12 @@ impl EventSender {
         self.read_only
     }
 
-    /// The labels of the claims whose events this delivers.
-    // Not a field of `Request` or `Context`, because external engines construct those.
-    pub(crate) fn labels(&self) -> &Labels {
-        &self.labels
-    }
-
-    /// Reports that `claim` expects a different number of permits than the `in_use` that the
-    /// resource has. One report per claim is enough, and exclusive claims need none.
-    ///
-    /// Unlike [`EventSender::send`], this may be called while the engine holds its own mutexes.
-    // Not an `Event`: external engines match on all variants, so a new one would break them.
-    pub fn capacity(&self, claim: ClaimId, in_use: u32) {
-        if let Some(handler) = &self.on_capacity {
-            handler(claim, in_use);
-        }
-    }
-
-    /// Frees the claim's slot in the client's window before its reply, so that it delays no other
-    /// lock. This may be called while the engine holds its own mutexes.
-    pub(crate) fn park(&self, claim: ClaimId, reason: Parked) {
-        if let Some(handler) = &self.on_parked {
-            handler(claim, reason);
-        }
-    }
-
-    /// Reports that a waiter is next in line for a hot lock, so that it extends its queue entry. A
-    /// claim that awaits the reply to its release stands for this client's next claim.
-    ///
-    /// This is not deferred, so it must not be called inside `Engine::send`.
-    pub(crate) fn next_in_line(&self, claim: ClaimId) {
-        if let Some(handler) = &self.on_next_in_line {
-            handler(claim);
-        }
-    }
-
     /// Delivers `event`. If the calling thread has a claim locked, delivery waits for the unlock.
     pub fn send(&self, event: Event) {
+        if event.is_immediate() {
+            return (self.deliver)(event);
+        }
+
         let mut event = Some(event);
         let access = DEFERRED.try_with(|deferred| {
             if let Some(queue) = &mut *deferred.borrow_mut() {
@@ -313,6 +253,21 @@ mod tests {
         assert!(
             receiver.try_recv().is_ok(),
             "delivery is immediate when nothing is locked"
+        );
+    }
+
+    #[test]
+    fn immediate_event_is_delivered_while_claim_is_locked() {
+        let (events, receiver) = event_channel();
+        let _deferred = DeferEvents::new();
+
+        events.send(Event::NextInLine(CLAIM));
+        events.send(Event::Parked(CLAIM, Parked::UntilDurable));
+
+        let delivered: Vec<Event> = receiver.try_iter().collect();
+        assert!(
+            matches!(delivered[..], [Event::Parked(..)]),
+            "{delivered:?}"
         );
     }
 

@@ -4,20 +4,19 @@ pub(crate) mod changes;
 mod events;
 pub(crate) mod labels;
 pub(crate) mod location;
-pub(crate) mod overload;
 mod overload_marks;
 mod pending_replies;
-mod url_replicas;
 pub(crate) mod usage;
 
-pub(crate) use events::{DeferEvents, Monitoring, Parked};
-pub use events::{Event, EventSender};
+pub(crate) use events::{DeferEvents, Monitoring};
+pub use events::{Event, EventSender, Parked, Symptom};
 pub(crate) use pending_replies::PendingReplies;
-pub(crate) use url_replicas::UrlReplicas;
 pub use usage::{ClientUsage, LockUsage, Usage};
 
+use labels::Labels;
 use leasehold_core::HoldPolicy;
 use leasehold_core::access::{AccessReply, AccessRequest};
+use leasehold_core::overload::Restriction;
 use leasehold_core::table::{ClaimView, HoldState};
 use std::fmt;
 use std::pin::Pin;
@@ -26,7 +25,7 @@ use std::time::Duration;
 pub use crate::error::{Error, ErrorKind};
 pub use crate::runtime::Runtime;
 pub use leasehold_core::{
-    Block, Blocker, ClaimId, ClaimOptions, ClaimReply, Durability, Grant, Instant, LeaseSpan,
+    Block, Blocker, ClaimId, ClaimOptions, ClaimReply, Confirmation, Grant, Instant, LeaseSpan,
     LeaseTerms, Operation, PermitRequest, ReleaseMode, ReleaseReply, RenewReply, Renewed, ReqNo,
     ResourceName, Token, access, table,
 };
@@ -52,7 +51,7 @@ pub type Reply = leasehold_core::Reply<Error>;
 /// **Permits.** Clients may disagree about how many permits a resource has. While it has claims,
 /// the number in use applies: an exclusive claim waits for all of them, and any other claim gets as
 /// many as it requests, up to all. A semaphore never shares the permits of a read-write lock: see
-/// [`PermitRequest::permits_of`]. The engine reports a mismatch with [`EventSender::capacity`].
+/// [`PermitRequest::permits_of`]. The engine reports a mismatch with [`Event::Capacity`].
 ///
 /// **Clocks.** A lease expires only by the store's clock, or by a duration measured on a single
 /// client's clock, never by a client's wall clock. An engine never computes a deadline.
@@ -159,7 +158,6 @@ pub trait Engine: Send + Sync + fmt::Debug {
 
     /// Describes where the locks are, without a secret: the server, its own ID if this user may read
     /// it, and the database, schema, prefix or namespace. Writes nothing.
-    #[doc(hidden)]
     fn location(&self, deadline: Instant) -> EngineFuture<String> {
         let _ = deadline;
         Box::pin(std::future::ready(Ok(self.capabilities().name.to_owned())))
@@ -171,7 +169,6 @@ pub trait Engine: Send + Sync + fmt::Debug {
     }
 
     /// Returns why requests for this lock are timing out, if the engine knows the cause.
-    #[doc(hidden)]
     fn stall_reason(&self, resource: &ResourceName) -> Option<Error> {
         let _ = resource;
         None
@@ -200,31 +197,26 @@ pub trait Engine: Send + Sync + fmt::Debug {
 
     /// Reconnects if this engine has left its connection closed for lack of work. The future
     /// has the result of one attempt. `None` if there is nothing to wait for.
-    #[doc(hidden)]
     fn wake(&self) -> Option<EngineFuture<()>> {
         None
     }
 
     /// The timeout of a renewal or a release that no claim's state machine repeats, such as an
     /// operator's.
-    #[doc(hidden)]
     fn by_claim_timeout(&self) -> Duration {
         BY_CLAIM_TIMEOUT
     }
 
     /// Tells when the next task of a queued claim times out, so that an engine that polls for its
     /// grant does so in time. As in [`Engine::send`], the driver holds the mutex of the claim's queue.
-    #[doc(hidden)]
     fn set_wait_deadline(&self, _claim: ClaimId, _deadline: Instant) {}
 
     /// The longest lease that the store accepts, with its lock delay.
-    #[doc(hidden)]
     fn max_lease(&self) -> Duration {
         Duration::MAX
     }
 
     /// True if locks can move to another store, which does not know their cooldowns.
-    #[doc(hidden)]
     fn can_switch_stores(&self) -> bool {
         false
     }
@@ -303,14 +295,14 @@ pub struct Capabilities {
     pub one_token_order: bool,
     /// A hold can outlive its client.
     pub detached_holds: bool,
-    /// A grant can wait for replicas or for the disk; see [`Durability`].
+    /// A grant can wait for replicas or for the disk; see [`Confirmation`].
     pub durability: bool,
     /// The record of a lock stays in the store forever, also while the lock is free.
     pub keeps_free_locks: bool,
     /// The default maximum heartbeat interval of a waiter. Longer where requests cost money.
     pub max_heartbeat_interval: Duration,
-    /// The replicas for which a lock waits unless it has a durability of its own.
-    pub(crate) url_replicas: Option<UrlReplicas>,
+    /// What a lock waits for unless it has a durability of its own.
+    pub confirmation: Confirmation,
 }
 
 impl Capabilities {
@@ -329,7 +321,7 @@ impl Capabilities {
             durability: false,
             keeps_free_locks: false,
             max_heartbeat_interval: HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL,
-            url_replicas: None,
+            confirmation: Confirmation::None,
         }
     }
 
@@ -372,9 +364,11 @@ pub struct Request {
     pub want: PermitRequest,
     /// The terms of its lease.
     pub terms: LeaseTerms,
-    /// Where a grant or a renewal must be stored before the store confirms it. A pushed grant is
-    /// not confirmed, so it counts only after a renewal.
-    pub durability: Durability,
+    /// What the store waits for before it confirms a grant or a renewal. A pushed grant is not
+    /// confirmed, so it counts only after a renewal.
+    pub confirmation: Confirmation,
+    /// Limits the queues that the claim may join, because its lock is overloaded.
+    pub restriction: Option<Restriction>,
     /// The operation to execute.
     pub operation: Operation,
     /// True if a task of the calling thread's runtime awaits the reply. An engine may prefer a
@@ -404,11 +398,23 @@ impl Request {
             number,
             want: PermitRequest::MUTEX,
             terms,
-            durability: Durability::Server,
+            confirmation: Confirmation::None,
+            restriction: None,
             operation,
             awaited: false,
             deadline: Instant::FAR,
         }
+    }
+
+    /// True if `replicas=auto` confirms this request.
+    pub(crate) fn waits_for_online_replica(&self) -> bool {
+        self.confirmation == Confirmation::OnlineReplica
+    }
+
+    /// The restriction, unless it has ended.
+    pub(crate) fn restriction_at(&self, now: Instant) -> Option<Restriction> {
+        self.restriction
+            .filter(|restriction| now < restriction.ends_at)
     }
 
     /// Returns the reply that fails this request with `error`.
@@ -484,6 +490,27 @@ pub struct Context {
     pub client_info: ClientInfo,
     /// The sender for the engine's events.
     pub events: EventSender,
+    /// The labels of single claims. A store describes clients, so each write of the client info
+    /// needs those of all open claims, and not only that of its own request.
+    pub(crate) labels: Labels,
+}
+
+impl Context {
+    /// Creates the context of a client whose claims have no labels.
+    pub fn new(
+        runtime: Runtime,
+        client: u64,
+        client_info: ClientInfo,
+        events: EventSender,
+    ) -> Context {
+        Context {
+            runtime,
+            client,
+            client_info,
+            events,
+            labels: Labels::default(),
+        }
+    }
 }
 
 /// A snapshot of the holders and waiters of a resource.

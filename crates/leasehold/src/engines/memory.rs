@@ -4,6 +4,7 @@
 //! events, and injects faults for tests.
 
 use crate::engine::changes::{Subscribers, wait_for_change};
+use crate::engine::labels::Labels;
 use crate::engine::{
     Capabilities, ClaimInfo, ClientInfo, Context, Engine, EngineFuture, Event, EventSender,
     Inspection, Operation, Reach, Reply, Request,
@@ -63,6 +64,7 @@ struct State {
 
 struct StoreClient {
     info: ClientInfo,
+    labels: Labels,
     /// `None` once the engine is dropped. `info` then still describes its remaining holds.
     events: Option<EventSender>,
 }
@@ -92,6 +94,7 @@ impl MemoryStore {
             client,
             client_info: info,
             events,
+            labels,
         } = context;
 
         let mut state = self.state();
@@ -103,6 +106,7 @@ impl MemoryStore {
             client,
             StoreClient {
                 info,
+                labels,
                 events: Some(events.clone()),
             },
         );
@@ -350,7 +354,10 @@ impl State {
                 ..
             }) = self.clients.get(&claim.client())
         {
-            events.capacity(claim, capacity);
+            events.send(Event::Capacity {
+                claim,
+                in_use: capacity,
+            });
         }
 
         // A release with a cooldown grants nothing, so a waiter must repeat its request to learn
@@ -430,21 +437,19 @@ impl State {
     }
 
     fn describe(&self, resource: &ResourceName, view: &ClaimView) -> ClaimInfo {
-        let info = self
-            .clients
-            .get(&view.claim.client())
-            .map(|StoreClient { info, events }| {
-                let custom = events
-                    .as_ref()
-                    .and_then(|events| events.labels().get(resource, view.claim));
-                let label = custom
-                    .map(|label| label.to_string())
-                    .or_else(|| info.label.clone());
-                ClientInfo {
-                    label,
-                    ..info.clone()
-                }
-            });
+        let info =
+            self.clients
+                .get(&view.claim.client())
+                .map(|StoreClient { info, labels, .. }| {
+                    let custom = labels.get(resource, view.claim);
+                    let label = custom
+                        .map(|label| label.to_string())
+                        .or_else(|| info.label.clone());
+                    ClientInfo {
+                        label,
+                        ..info.clone()
+                    }
+                });
 
         ClaimInfo::new(view, info)
     }
@@ -583,12 +588,7 @@ mod tests {
             let clone = store.clone();
             let events = EventSender::new(move |_| clone.fail(None));
             let runtime = Runtime::with_thread("memory").unwrap();
-            let context = Context {
-                runtime,
-                client: CLIENT,
-                client_info: client_info(1),
-                events,
-            };
+            let context = Context::new(runtime, CLIENT, client_info(1), events);
             let engine = store.engine(context);
             let options = ClaimOptions {
                 no: ReqNo(1),

@@ -4,7 +4,7 @@
 //! JSON over the simulated network, so that the real record engine and its batching run in virtual
 //! time. `place` is the queue entry that a create appends if the lock is not free.
 
-use crate::engine::{Context, Engine};
+use crate::engine::{Context, Engine, Event};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
 use crate::engines::record::store::{
@@ -285,7 +285,7 @@ impl BatchDatabase for SimulatedOpener {
                 row = self.query(link, Statement::Load { name }).await?.remove(0);
             }
             (StatementKind::HandOff(hand_off), RowOutcome::NextInLine) => {
-                self.claims.events.next_in_line(hand_off.claim);
+                self.claims.events.send(Event::NextInLine(hand_off.claim));
             }
             _ => {}
         }

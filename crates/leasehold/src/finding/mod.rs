@@ -19,14 +19,14 @@ pub enum Severity {
     Danger,
 }
 
-/// Part of the title of a finding about a permission that a Redis user lacks.
-///
-/// All fields of [`Finding`] are public, so it cannot have a private cause. The two findings whose
-/// id and severity do not tell whether a test lock is harmless are recognized by these constants.
-pub(crate) const DENIAL_PHRASE: &str = "has no permission";
-
-/// The title of the finding about an SQLite database that may be another application's.
-pub(crate) const NO_TABLES_TITLE: &str = "the database has no tables";
+/// What a check has found, where its id and severity do not tell.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FindingCause {
+    /// The user lacks a permission.
+    Denied,
+    /// The SQLite database is empty, and may be another application's.
+    NoTables,
+}
 
 /// The result of one check. Serialized, it is the stable format of `leasehold doctor --json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -44,6 +44,8 @@ pub struct Finding {
     /// The remedy: commands, one per line.
     #[serde(rename = "do")]
     pub remedy: Option<String>,
+    #[serde(skip)]
+    pub(crate) cause: Option<FindingCause>,
 }
 
 impl Finding {
@@ -56,6 +58,7 @@ impl Finding {
             seen: observed.into(),
             means: None,
             remedy: None,
+            cause: None,
         }
     }
 
@@ -119,6 +122,11 @@ impl Finding {
     /// Adds the remedy.
     pub fn remedy(mut self, text: impl Into<String>) -> Finding {
         self.remedy = Some(text.into());
+        self
+    }
+
+    pub(crate) fn caused_by(mut self, cause: FindingCause) -> Finding {
+        self.cause = Some(cause);
         self
     }
 }

@@ -139,11 +139,10 @@ impl DetachedHold {
             renewal,
         );
         let permits = driver.all_held_permits();
-        let durability = driver.with_url_replicas(*policy).durability;
         let reply = driver
             .renew(Request {
                 want: permits,
-                durability,
+                confirmation: driver.confirmation(policy),
                 ..request
             })
             .await?;

@@ -324,12 +324,7 @@ async fn exhaust_switches(database: &MemoryStore) {
     let runtime = Runtime::with_thread("changes").unwrap();
     let info = ClientInfo::this_process(None);
     let events = EventSender::new(|_| {});
-    let engine = database.engine(Context {
-        runtime: runtime.clone(),
-        client: 1,
-        client_info: info,
-        events,
-    });
+    let engine = database.engine(Context::new(runtime.clone(), 1, info, events));
     let send = async |number: u64, operation: AccessOperation| {
         let first = "redis".into();
         let history = "".into();

@@ -580,12 +580,12 @@ async fn permits_are_rejected_with_reason() {
         program: "test".into(),
         label: None,
     };
-    let context = Context {
-        client: runtime.random(),
-        runtime,
-        client_info: info,
-        events: EventSender::new(|_| {}),
-    };
+    let context = Context::new(
+        runtime.clone(),
+        runtime.random(),
+        info,
+        EventSender::new(|_| {}),
+    );
     let engine = RedlockEngine::connect(&servers.url(SHORT_MAX_TTL), context)
         .await
         .unwrap();

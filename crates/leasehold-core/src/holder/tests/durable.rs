@@ -2,20 +2,30 @@
 
 use super::*;
 
-const CONFIRMED: Durability = Durability::Replicas(1);
+const CONFIRMED: Confirmation = Confirmation::OnlineReplica;
 
-fn confirming_only_grants(ttl: Duration) -> HoldPolicy {
-    HoldPolicy {
-        durability: CONFIRMED,
-        confirms_only_grants: true,
-        ..HoldPolicy::with_ttl(ttl)
-    }
+fn waiter(ttl: Duration) -> TimedHolder {
+    let start = Start {
+        confirmation: CONFIRMED,
+        ..params(Wait::Until(Instant::FAR), HoldPolicy::with_ttl(ttl), false)
+    };
+    let now = Instant::from_nanos(1_000_000_000_000);
+    let holder = Holder::new(start, now);
+    TimedHolder { now, holder }
 }
 
-fn with_pushed_grant(policy: HoldPolicy) -> TimedHolder {
-    let mut sim = TimedHolder::new(Wait::Until(Instant::FAR), policy, false);
+fn holder() -> TimedHolder {
+    let mut sim = waiter(TTL);
     let claim = sim.request();
-    assert_eq!(claim.durability, CONFIRMED);
+    sim.grant(claim.no, LeaseSpan::FromSend(TTL));
+    assert_eq!(sim.events(), [Event::Granted(token(7))]);
+    sim
+}
+
+fn with_pushed_grant(ttl: Duration) -> TimedHolder {
+    let mut sim = waiter(ttl);
+    let claim = sim.request();
+    assert_eq!(claim.confirmation, CONFIRMED);
     sim.claim_reply(claim.no, ClaimReply::Queued(blocker(60_000)));
     sim.events();
 
@@ -26,8 +36,7 @@ fn with_pushed_grant(policy: HoldPolicy) -> TimedHolder {
 
 /// A holder whose confirmed grant came with spare tokens.
 fn with_spare_tokens() -> TimedHolder {
-    let policy = confirming_only_grants(TTL);
-    let mut sim = TimedHolder::new(Wait::Until(Instant::FAR), policy, false);
+    let mut sim = waiter(TTL);
     let claim = sim.request();
     let grant = Grant {
         spare: 2,
@@ -41,20 +50,20 @@ fn with_spare_tokens() -> TimedHolder {
 #[test]
 fn pushed_grant_needs_confirmed_renewal_with_any_ttl() {
     for ttl in [HoldPolicy::MIN_TTL, TTL] {
-        let mut sim = with_pushed_grant(confirming_only_grants(ttl));
+        let mut sim = with_pushed_grant(ttl);
         assert_eq!(sim.events(), []);
 
         let renewal = sim.request();
         sim.reply_renewed(renewal.no, None, false);
 
-        assert_eq!(renewal.durability, CONFIRMED);
+        assert_eq!(renewal.confirmation, CONFIRMED);
         assert_eq!(sim.events(), [Event::Granted(token(7))]);
     }
 }
 
 #[test]
 fn grant_that_cannot_be_confirmed_is_released() {
-    let mut sim = with_pushed_grant(confirming_only_grants(TTL));
+    let mut sim = with_pushed_grant(TTL);
 
     for _ in 0..2 {
         sim.advance_to_wake();
@@ -68,12 +77,12 @@ fn grant_that_cannot_be_confirmed_is_released() {
 
 #[test]
 fn running_holder_neither_waits_nor_reserves_tokens() {
-    let mut sim = TimedHolder::holding(confirming_only_grants(TTL));
+    let mut sim = holder();
 
     sim.handle(Input::Refresh);
     let renewal = sim.request();
 
-    assert_eq!(renewal.durability, Durability::Server);
+    assert_eq!(renewal.confirmation, Confirmation::None);
     assert!(matches!(renewal.verb, Verb::Renew { tokens: 0, .. }));
 }
 
@@ -103,15 +112,15 @@ fn hand_off_of_unconfirmed_lease_needs_confirmed_renewal() {
     let renewal = sim.request();
     sim.reply_renewed(renewal.no, None, false);
 
-    assert_eq!(renewal.durability, CONFIRMED);
+    assert_eq!(renewal.confirmation, CONFIRMED);
     assert_eq!(sim.events(), [Event::Granted(token(8))]);
 }
 
 #[test]
 fn detach_is_confirmed() {
-    let mut sim = TimedHolder::holding(confirming_only_grants(TTL));
+    let mut sim = holder();
 
     sim.handle(Input::Detach);
 
-    assert_eq!(sim.request().durability, CONFIRMED);
+    assert_eq!(sim.request().confirmation, CONFIRMED);
 }

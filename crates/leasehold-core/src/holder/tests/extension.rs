@@ -102,7 +102,7 @@ fn claim_that_needs_a_renewal_sends_no_extension() {
         ..plain
     };
     let durable = HoldPolicy {
-        durability: Durability::Replicas(1),
+        durability: crate::Durability::Replicas(1),
         ..plain
     };
 

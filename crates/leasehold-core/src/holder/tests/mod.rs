@@ -57,6 +57,7 @@ fn params(wait: Wait, policy: HoldPolicy, full_ttl: bool) -> Start {
         claim,
         want,
         policy,
+        confirmation: Confirmation::None.overridden_by(policy.durability),
         timing,
         wait,
         full_ttl,

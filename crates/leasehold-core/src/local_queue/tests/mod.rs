@@ -86,6 +86,7 @@ fn options(policy: HoldPolicy) -> QueueOptions {
     QueueOptions {
         want: PermitRequest::MUTEX,
         policy,
+        confirmation: Confirmation::None,
         timing: Timing::default(),
         waits: true,
         full_ttl: false,
@@ -418,6 +419,7 @@ impl Process {
         let QueueOptions {
             want,
             policy,
+            confirmation,
             timing,
             full_ttl,
             ..
@@ -426,6 +428,7 @@ impl Process {
             claim,
             want,
             policy,
+            confirmation,
             timing,
             wait: Wait::Once,
             full_ttl,

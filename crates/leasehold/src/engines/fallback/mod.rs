@@ -21,14 +21,16 @@ pub use config::Fallback;
 pub(crate) use params::{FallbackParams, Timeouts};
 
 use crate::engine::{
-    Capabilities, Context, DeferEvents, Engine, EngineFuture, EventSender, Inspection, Operation,
-    Reply, Request, Usage,
+    Capabilities, Context, DeferEvents, Engine, EngineFuture, Inspection, Operation, Reply,
+    Request, Usage,
 };
 use crate::error::{Error, ErrorCause};
 use crate::runtime::{Runtime, Unpoisoned};
 use health::Health;
 use leasehold_core::access::{Access, AccessLease, AccessReply, WhichStore};
-use leasehold_core::{ClaimId, ClaimReply, Instant, ReleaseMode, ReleaseReply, ResourceName};
+use leasehold_core::{
+    ClaimId, ClaimReply, Confirmation, Instant, ReleaseMode, ReleaseReply, ResourceName,
+};
 use rustc_hash::FxHashMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
@@ -197,7 +199,7 @@ impl Engine for FallbackEngine {
 
         Capabilities {
             durability: false,
-            url_replicas: None,
+            confirmation: Confirmation::None,
             keeps_free_locks: first.keeps_free_locks || second.keeps_free_locks,
             name: "fallback",
             reach: second.reach,
@@ -453,13 +455,12 @@ impl Shared {
     /// Returns the context for opening a store, whose events then pass through this engine.
     fn context_for(self: &Arc<Shared>, which: WhichStore) -> Context {
         let shared: Weak<Shared> = Arc::downgrade(self);
-        let events = EventSender::new(move |event| {
+        let events = self.context.events.redirected(move |event| {
             if let Some(shared) = shared.upgrade() {
                 shared.on_event(which, event);
             }
         });
 
-        let events = events.and_capacity_to(&self.context.events);
         Context {
             events,
             ..self.context.clone()

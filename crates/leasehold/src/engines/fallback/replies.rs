@@ -66,6 +66,9 @@ impl Shared {
                 }
                 event
             }
+            // `max_lease` relies on the `entry_ttl` of each claim being constant.
+            Event::NextInLine(_) => return,
+            Event::Capacity { .. } | Event::Parked(..) | Event::Symptom(..) => event,
         };
 
         self.context.events.send(event);

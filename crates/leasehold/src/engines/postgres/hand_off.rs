@@ -4,6 +4,7 @@ use super::opener::PgOpener;
 use super::session::Session;
 use super::sql;
 use super::statements::{Values, column_error, parse_write};
+use crate::engine::Event;
 use crate::engines::record::store::{Stored, Write};
 use crate::engines::record::support::link::Link;
 use crate::error::Error;
@@ -32,7 +33,7 @@ impl PgOpener {
         // A notification could arrive on another connection, after the claim has finished.
         let is_next_in_line = row.try_get(6).map_err(column_error)?;
         if is_next_in_line {
-            self.claims.events.next_in_line(hand_off.claim);
+            self.claims.events.send(Event::NextInLine(hand_off.claim));
         }
         parse_write(row)
     }
@@ -43,7 +44,7 @@ impl PgOpener {
 mod tests {
     use super::super::open_store;
     use super::*;
-    use crate::engine::EventSender;
+    use crate::engine::{Event, EventSender};
     use crate::engines::record::store::tests::{age_record, context};
     use crate::engines::record::store::{Notification, RecordStore};
     use crate::runtime::Runtime;
@@ -58,11 +59,7 @@ mod tests {
     /// Returns a sender, and its events as text.
     fn record_events() -> (EventSender, UnboundedReceiver<String>) {
         let (sender, events) = unbounded_channel();
-        let next_in_line = sender.clone();
-        let sender = EventSender::new(move |event| drop(sender.send(format!("{event:?}"))))
-            .with_next_in_line_handler(move |claim| {
-                drop(next_in_line.send(format!("next {claim}")))
-            });
+        let sender = EventSender::new(move |event| drop(sender.send(format!("{event:?}"))));
         (sender, events)
     }
 
@@ -74,7 +71,9 @@ mod tests {
                 Notification::parse(&format!("{message}{version}")).unwrap()
             )
         });
-        let next = result.next_in_line.map(|claim| format!("next {claim}"));
+        let next = result
+            .next_in_line
+            .map(|claim| format!("{:?}", Event::NextInLine(claim)));
         grant.into_iter().chain(next).collect()
     }
 

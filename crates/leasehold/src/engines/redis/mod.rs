@@ -177,7 +177,7 @@ impl Engine for RedisEngine {
             permits: true,
             push,
             durability: true,
-            url_replicas: self.locks.servers.url_replicas(),
+            confirmation: self.locks.servers.confirmation(),
             one_token_order,
             ..with_queue
         }

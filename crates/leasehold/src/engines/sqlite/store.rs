@@ -96,7 +96,7 @@ impl Store {
             runtime: context.runtime.clone(),
             boot,
             client_info,
-            labels: context.events.labels().clone(),
+            labels: context.labels.clone(),
             sweep: Sweep::default(),
             database: None,
             replaced: false,

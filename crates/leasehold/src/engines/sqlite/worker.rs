@@ -229,7 +229,10 @@ impl Worker {
                 ) in results
                 {
                     if let Some(capacity) = capacity {
-                        notifier.events.capacity(request.claim, capacity);
+                        notifier.events.send(Event::Capacity {
+                            claim: request.claim,
+                            in_use: capacity,
+                        });
                     }
                     notifier.send_reply(store, request, reply);
                     notifier.push(pushes);

@@ -99,12 +99,10 @@ impl Store for Fixture {
         &self.runtime
     }
 
-    fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
+    fn connect(&self, mut context: Context) -> Pending<'_, Arc<dyn Engine>> {
         let client = context.client;
-        let inner = self.store.engine(Context {
-            events: break_events(context.events.clone(), self.flaw),
-            ..context
-        });
+        context.events = break_events(context.events, self.flaw);
+        let inner = self.store.engine(context);
         let store = self.store.clone();
         let runtime = self.runtime.clone();
         let state = self.state.clone();
@@ -201,10 +199,11 @@ impl Engine for BrokenEngine {
 }
 
 fn break_events(events: EventSender, flaw: Flaw) -> EventSender {
-    let outer = events.clone();
-    let sender = EventSender::new(move |mut event| {
+    events.clone().redirected(move |mut event| {
         match (flaw, &mut event) {
-            (Flaw::PushIsLost, Event::Granted(_)) | (Flaw::RevokeIsSilent, Event::Revoked(_)) => {
+            (Flaw::CapacityIsNotReported, Event::Capacity { .. })
+            | (Flaw::PushIsLost, Event::Granted(_))
+            | (Flaw::RevokeIsSilent, Event::Revoked(_)) => {
                 return;
             }
             (Flaw::PushNamesFirstRequest, Event::Granted(grant)) => {
@@ -216,12 +215,7 @@ fn break_events(events: EventSender, flaw: Flaw) -> EventSender {
             _ => {}
         }
         events.send(event);
-    });
-    if flaw == Flaw::CapacityIsNotReported {
-        sender
-    } else {
-        sender.and_capacity_to(&outer)
-    }
+    })
 }
 
 impl BrokenEngine {

@@ -41,12 +41,12 @@ impl Store for Fixture {
             let runtime = self.runtime.clone();
             let client_info = leasehold::ClientInfo::this_process(None);
             let events = leasehold::engine::EventSender::new(|_| {});
-            let store = MemoryStore::named(&self.name).engine(Context {
+            let store = MemoryStore::named(&self.name).engine(Context::new(
                 runtime,
-                client: 1,
+                1,
                 client_info,
                 events,
-            });
+            ));
             let lock = store.inspect(resource.clone(), Instant::FAR).await.unwrap();
             lock.holders
                 .iter()

@@ -92,12 +92,12 @@ impl TestClient {
 
     fn start_on(id: u64, store: impl RecordStore, runtime: Runtime) -> TestClient {
         let (sender, events) = unbounded_channel();
-        let context = Context {
+        let context = Context::new(
             runtime,
-            client: id,
-            client_info: ClientInfo::this_process(None),
-            events: EventSender::new(move |event| drop(sender.send(event))),
-        };
+            id,
+            ClientInfo::this_process(None),
+            EventSender::new(move |event| drop(sender.send(event))),
+        );
         let claims = Claims::new(context.events.clone(), &context.runtime);
 
         TestClient {

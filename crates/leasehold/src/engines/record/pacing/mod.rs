@@ -19,8 +19,7 @@ mod waiters;
 pub(super) use admission::{entry_of, is_waiting_claim};
 pub(super) use old_clients::MAX_OLD_BACKOFF_DELAY;
 
-use crate::engine::overload::Symptom;
-use crate::engine::{Operation, Request};
+use crate::engine::{Event, Operation, Request, Symptom};
 use crate::engines::record::claims::{Claims, RecentLocks};
 use crate::engines::record::store::{EditSupport, QueueLimit};
 use crate::runtime::{Runtime, Unpoisoned};
@@ -77,9 +76,9 @@ impl Pacer {
     }
 
     pub(super) fn report_symptom(&self, name: &ResourceName, symptom: Symptom) {
-        if let Some(detector) = self.claims.events.overloads() {
-            detector.on_symptom(name, symptom, &self.runtime);
-        }
+        self.claims
+            .events
+            .send(Event::Symptom(name.clone(), symptom));
     }
 
     /// Tells the overload detector that a swap of `record` has failed.

@@ -97,8 +97,7 @@ impl Pacer {
     }
 
     pub(crate) fn restriction(&self, request: &Request) -> Option<Restriction> {
-        let now = self.runtime.now();
-        self.claims.events.restriction(request.claim, now)
+        request.restriction_at(self.runtime.now())
     }
 
     pub(crate) fn only_polls(&self, request: &Request) -> bool {

@@ -64,7 +64,7 @@ impl Notification {
         }
     }
 
-    /// Tells the first waiter of a hot mutex to extend its entry. Clients up to 0.5.0 ignore this.
+    /// Tells the first waiter of a hot mutex to extend its entry.
     pub(crate) fn next_in_line(claim: ClaimId) -> Notification {
         Notification {
             client: claim.client(),
@@ -73,12 +73,8 @@ impl Notification {
         }
     }
 
-    pub(crate) fn parse_next_in_line(text: &str) -> Option<ClaimId> {
-        text.strip_prefix("n ")?.split(' ').next()?.parse().ok()
-    }
-
     /// Parses a message with its token. `None` if it is malformed or from a newer version. The
-    /// kinds are `g` (granted), `r` (revoked) and `a` (ask again).
+    /// kinds are `g` (granted), `r` (revoked), `a` (ask again) and `n` (next in line).
     pub(crate) fn parse(text: &str) -> Option<Event> {
         let mut fields = text.split(' ');
         let kind = fields.next()?;
@@ -97,6 +93,7 @@ impl Notification {
             }
             "r" => Some(Event::Revoked(claim)),
             "a" => Some(Event::AskAgain(claim)),
+            "n" => Some(Event::NextInLine(claim)),
             _ => None,
         }
     }

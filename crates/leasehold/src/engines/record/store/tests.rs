@@ -71,17 +71,17 @@ pub(crate) async fn assert_edits_as_the_core_does<S: RecordStore>(
 }
 
 pub(crate) fn context(events: EventSender) -> Context {
-    Context {
-        runtime: Runtime::with_thread("edits").unwrap(),
-        client: CLIENT,
-        client_info: ClientInfo {
+    Context::new(
+        Runtime::with_thread("edits").unwrap(),
+        CLIENT,
+        ClientInfo {
             host: "h".into(),
             pid: 1,
             program: "p".into(),
             label: None,
         },
         events,
-    }
+    )
 }
 
 async fn edit(store: &impl RecordStore, name: &ResourceName, edit: &Edit) -> Write {

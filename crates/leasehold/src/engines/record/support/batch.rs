@@ -13,7 +13,7 @@
 use super::batch_queue::{Class, MAX_BATCH_BYTES, Pending, Queue, Response, Role};
 use super::batch_statement::Statement;
 use super::link::{Link, Links, MAX_CONNECTIONS, Opener};
-use crate::engine::Parked;
+use crate::engine::{Event, Parked};
 use crate::engines::record::claims::Claims;
 use crate::engines::record::store::{Scheduler, Stored, Write};
 use crate::error::Error;
@@ -311,7 +311,9 @@ impl<D: BatchDatabase> Batcher<D> {
     /// Keeps the claims for a locked row from filling the client's window.
     fn park_claims(&self, name: &ResourceName) {
         for claim in self.claims.locks().claims_of(name) {
-            self.claims.events.park(claim, Parked::BehindWriters);
+            self.claims
+                .events
+                .send(Event::Parked(claim, Parked::BehindWriters));
         }
     }
 

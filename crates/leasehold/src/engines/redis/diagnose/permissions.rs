@@ -6,7 +6,7 @@
 use super::network::POLLING_IMPACT;
 use super::server::{Denial, KEY_TTL_MS, Server, cmd, escape_glob};
 use crate::error::Error;
-use crate::finding::{DENIAL_PHRASE, Finding, Severity, text};
+use crate::finding::{Finding, FindingCause, Severity, text};
 use leasehold_wire::Reply;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -313,21 +313,25 @@ fn check_commands(
 
     let title = match (forbidden.is_empty(), missing.len()) {
         (false, 1) => format!(
-            "the user {} {DENIAL_PHRASE} for {}",
+            "the user {} has no permission for {}",
             server.user, missing[0].0
         ),
         (false, count) => {
             format!(
-                "the user {} {DENIAL_PHRASE} for {count} commands",
+                "the user {} has no permission for {count} commands",
                 server.user
             )
         }
         (true, _) => format!("the server does not know {}", unknown.join(", ")),
     };
 
-    Finding::found(id, severity, title, details.join("; "))
+    let finding = Finding::found(id, severity, title, details.join("; "))
         .means(means)
-        .remedy(remedy.join("\n"))
+        .remedy(remedy.join("\n"));
+    if forbidden.is_empty() {
+        return finding;
+    }
+    finding.caused_by(FindingCause::Denied)
 }
 
 fn check_keys(server: &Server, denials: &Denials) -> Finding {
@@ -348,11 +352,12 @@ fn check_keys(server: &Server, denials: &Denials) -> Finding {
         .collect();
     Finding::danger(
         id,
-        format!("the user {} {DENIAL_PHRASE} for the keys {pattern}", server.user),
+        format!("the user {} has no permission for the keys {pattern}", server.user),
         format!("refused: {}", keys.join(", ")),
     )
     .means("some or all locks do not work: each lock needs its own key, its queue, and the token counter")
     .remedy(acl_command(server, [pattern]))
+    .caused_by(FindingCause::Denied)
 }
 
 fn check_channels(server: &Server, denials: &Denials) -> Finding {
@@ -367,7 +372,7 @@ fn check_channels(server: &Server, denials: &Denials) -> Finding {
     }
 
     let title = format!(
-        "the user {} {DENIAL_PHRASE} for the channels {pattern}",
+        "the user {} has no permission for the channels {pattern}",
         server.user
     );
     Finding::warning(

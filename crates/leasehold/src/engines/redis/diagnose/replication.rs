@@ -1,7 +1,7 @@
 //! Checks the server's version, role, cluster mode and replicas, and which settings are readable.
 
 use super::server::{Denial, Server};
-use crate::engine::UrlReplicas;
+use crate::engine::Confirmation;
 use crate::engines::redis::transport::handshake::check_version;
 use crate::engines::redis::transport::online_replicas::replica_field;
 use crate::finding::Finding;
@@ -175,7 +175,7 @@ fn check_replicas(server: &Server) -> Option<Finding> {
     }
 
     // `check_replica_wait` says what remains of the risk.
-    if server.target.replicas.is_some() {
+    if server.target.replicas != Confirmation::None {
         return Some(Finding::ok(id, "the replicas are in sync", detail));
     }
 
@@ -192,27 +192,27 @@ fn check_replica_wait(server: &Server) -> Option<Finding> {
     let use_auto = "# write replicas=auto in the URL of every client";
 
     match server.target.replicas {
-        None if count == 0 => None,
-        None => Some(
+        Confirmation::None if count == 0 => None,
+        Confirmation::None => Some(
             Finding::note(id, "grants do not wait for a replica", format!("{count} connected"))
                 .means("a crash of the primary loses the latest locks. With the option, a lock is granted only once a replica has it")
                 .costs("each grant takes longer, and none is made while every replica hangs")
                 .remedy(use_auto),
         ),
-        Some(UrlReplicas::Count(required)) if count <= required.into() => Some(
+        Confirmation::Replicas(required) if count <= required.into() => Some(
             Finding::note(id, "a failover stops all locks", format!("replicas={required}, {count} connected"))
                 .means("the promoted server has too few replicas, so no lock is granted or renewed until another one is in sync")
                 .remedy(format!("{use_auto}, or add a replica")),
         ),
-        Some(UrlReplicas::Auto) if count == 0 => Some(
+        Confirmation::OnlineReplica if count == 0 => Some(
             Finding::note(id, "there is no replica to wait for", "replicas=auto, 0 connected")
                 .means("grants count at once until a replica is online"),
         ),
-        Some(UrlReplicas::Auto) if count > 1 => Some(
+        Confirmation::OnlineReplica if count > 1 => Some(
             Finding::note(id, "grants wait for one of several replicas", format!("replicas=auto, {count} connected"))
                 .means("a failover can still promote another one, which lacks the latest locks"),
         ),
-        Some(_) => Some(Finding::ok(id, "grants wait for replicas", format!("{count} connected"))),
+        _ => Some(Finding::ok(id, "grants wait for replicas", format!("{count} connected"))),
     }
 }
 

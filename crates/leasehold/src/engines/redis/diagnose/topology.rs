@@ -113,12 +113,12 @@ pub(super) async fn check_cluster(
     let key_space = seeds[0].space.clone();
     let client = Runtime::unique_id();
     let client_info = ClientInfo::this_process(None);
-    let context = Context {
-        runtime: runtime.clone(),
+    let context = Context::new(
+        runtime.clone(),
         client,
         client_info,
-        events: EventSender::new(|_| {}),
-    };
+        EventSender::new(|_| {}),
+    );
 
     let cluster = Cluster::new(
         seeds,

@@ -18,7 +18,8 @@ use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::script::to_replies;
 use crate::error::Error;
 use leasehold_core::{
-    ClaimOptions, ClaimReply, Durability, Grant, LeaseSpan, ReleaseMode, ReqNo, RequestError, Token,
+    ClaimOptions, ClaimReply, Confirmation, Grant, LeaseSpan, ReleaseMode, ReqNo, RequestError,
+    Token,
 };
 use leasehold_wire::{
     ClaimOutcome, HoldState, NativeOutcome, Reply as WireReply, claim, lock_value, raise_and_claim,
@@ -39,7 +40,7 @@ impl Locks {
 
         // While the replicas or the disk lag, a grant would block other clients and then fail its
         // confirmation. So a durable claim that no server knows yet is held back.
-        if request.durability != Durability::Server
+        if request.confirmation != Confirmation::None
             && self.is_lagging(&request.resource)
             && claims.try_defer(&request, now)
         {
@@ -217,7 +218,7 @@ impl Locks {
         } else {
             call.polling()
         };
-        if let Some(restriction) = self.events.restriction(request.claim, self.runtime.now()) {
+        if let Some(restriction) = request.restriction_at(self.runtime.now()) {
             let harmless_len = restriction.harmless_len(conn.round_trip(), self.runtime.now());
             call =
                 call.with_queue_limit(restriction.turn_limit(request.operation).max(harmless_len));
@@ -250,7 +251,7 @@ impl Locks {
             bound,
         };
 
-        if request.durability == Durability::Server {
+        if request.confirmation == Confirmation::None {
             return self.finish_claim(request, conn, Ok(ClaimReply::Granted(grant)));
         }
 

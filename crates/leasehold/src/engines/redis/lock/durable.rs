@@ -5,13 +5,13 @@
 //! the last script always writes.
 
 use super::locks::Locks;
-use crate::engine::{Operation, Parked, Request, UrlReplicas};
+use crate::engine::{Event, Operation, Parked, Request};
 use crate::engines::record::lost_before_durable;
 use crate::engines::redis::transport::confirmations::{Interest, OnConfirmed};
 use crate::engines::redis::transport::node::Node;
 use crate::engines::redis::transport::servers::Servers;
 use crate::error::Error;
-use leasehold_core::{Durability, ResourceName};
+use leasehold_core::{Confirmation, ResourceName};
 use leasehold_wire::{Call, RenewOutcome, Reply, raise, raise_to, renew};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -23,7 +23,7 @@ impl Locks {
         request: Request,
         on_done: impl FnOnce(Result<(), Error>) + Send + 'static,
     ) {
-        if request.durability == Durability::Server {
+        if request.confirmation == Confirmation::None {
             return on_done(Ok(()));
         }
 
@@ -68,7 +68,8 @@ impl Locks {
     }
 
     fn confirm(&self, request: Request, calls: Vec<Call>, on_done: OnConfirmed) {
-        self.events.park(request.claim, Parked::UntilDurable);
+        self.events
+            .send(Event::Parked(request.claim, Parked::UntilDurable));
         self.send_confirmation(request, calls, Interest::Always, on_done);
     }
 
@@ -86,7 +87,7 @@ impl Locks {
                     .map(|call| self.declare_keys(call))
                     .collect();
                 let mut on_done = self.refresh_slots_on_error(on_done);
-                if self.is_auto(&request) {
+                if request.waits_for_online_replica() {
                     on_done = self.warn_of_replica_loss(&node, &request.resource, on_done);
                 }
                 node.confirm(request, calls, interest, on_done)
@@ -137,18 +138,12 @@ impl Locks {
         })
     }
 
-    /// True if `replicas=auto` confirms this request.
-    pub(super) fn is_auto(&self, request: &Request) -> bool {
-        request.durability == UrlReplicas::AUTO_DURABILITY
-            && self.servers.url_replicas() == Some(UrlReplicas::Auto)
-    }
-
     /// Returns the error for a waiter's first request if the replicas were just found silent. The
     /// waiter retries, and meanwhile knows why it has no lock, in case it times out.
     pub(super) fn recent_silence(&self, request: &Request) -> Option<Error> {
         let is_new_waiter =
             matches!(request.operation, Operation::Claim(options) if options.first && options.wait);
-        if !is_new_waiter || !self.is_auto(request) {
+        if !is_new_waiter || !request.waits_for_online_replica() {
             return None;
         }
 

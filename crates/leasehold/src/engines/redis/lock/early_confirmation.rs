@@ -8,7 +8,7 @@
 //! may make it time out. So only `replicas=auto` sends one, and only while waits are short.
 
 use super::locks::Locks;
-use crate::engine::{Parked, Request};
+use crate::engine::{Event, Parked, Request};
 use crate::engines::redis::transport::confirmations::Interest;
 use crate::error::Error;
 use leasehold_core::Token;
@@ -37,7 +37,7 @@ impl Locks {
         request: Request,
         send_claim: impl FnOnce(Request, Option<EarlyConfirmation>),
     ) {
-        if !self.is_auto(&request) || !self.confirms_promptly(&request) {
+        if !request.waits_for_online_replica() || !self.confirms_promptly(&request) {
             return send_claim(request, None);
         }
 
@@ -78,7 +78,8 @@ impl Locks {
             return self.when_durable(request, on_done);
         };
 
-        self.events.park(request.claim, Parked::UntilDurable);
+        self.events
+            .send(Event::Parked(request.claim, Parked::UntilDurable));
         let locks = Arc::clone(self);
         self.runtime.spawn(async move {
             match early.reply().await {

@@ -67,6 +67,7 @@ impl Locks {
             client,
             client_info,
             events,
+            labels,
         } = context;
 
         // A Cluster has a token counter in each slot.
@@ -83,6 +84,7 @@ impl Locks {
             client,
             base_info: serde_json::to_string(&client_info).expect("client info is serializable"),
             events,
+            labels,
             counters: (0..counters).map(|_| CounterBounds::default()).collect(),
             notifications: Notifications::default(),
             rejects_tracking: AtomicBool::new(false),

@@ -16,6 +16,7 @@ use super::permits::Permits;
 use super::release::Fanout;
 use super::replica_loss::ReplicaLoss;
 use super::tokens::CounterBounds;
+use crate::engine::labels::Labels;
 use crate::engine::{EventSender, Operation, Reply, Request, map_error};
 use crate::engines::redis::transport::connection::{Connection, NoReply, OnReply, Values};
 use crate::engines::redis::transport::errors::CommandError;
@@ -41,6 +42,7 @@ pub(crate) struct Locks {
     pub(crate) runtime: Runtime,
     pub(crate) client: u64,
     pub(crate) events: EventSender,
+    pub(super) labels: Labels,
     /// What this client knows about each token counter, to reject tokens that may be repeated.
     /// There is one counter for each slot of a Cluster, and otherwise a single one.
     pub(crate) counters: Vec<CounterBounds>,
@@ -117,7 +119,7 @@ pub(crate) enum SendKind {
 impl Locks {
     /// Returns the client info for the registry, with claim labels, overload marks and usage counts.
     pub(crate) fn client_info(&self) -> String {
-        let labelled = self.events.labels().append_all(&self.base_info);
+        let labelled = self.labels.append_all(&self.base_info);
         let info = labelled.unwrap_or_else(|| self.base_info.clone());
 
         let monitoring = self.events.monitoring();

@@ -7,19 +7,11 @@ use super::locks::Locks;
 use crate::engine::Event;
 use crate::engines::redis::transport::node::IO_TIMEOUT;
 use leasehold_core::{ClaimId, Grant, LeaseSpan, ResourceName};
-use leasehold_wire::{HoldState, Push, next_in_line};
+use leasehold_wire::{HoldState, Push};
 use std::sync::Arc;
 
 impl Locks {
     pub(crate) fn handle_message(self: &Arc<Locks>, payload: &[u8]) {
-        if let Some(claim) = next_in_line(payload) {
-            // A claim for permits has to write the lock's record after its grant in any case.
-            if !self.has_permits(claim) {
-                self.events.next_in_line(claim);
-            }
-            return;
-        }
-
         match Push::read(payload) {
             Some(Push::Revoked(claim)) => self.events.send(Event::Revoked(claim)),
             // A claim for a semaphore or a read-write lock waited behind a mutex, and now has its
@@ -65,6 +57,9 @@ impl Locks {
                 }
             }
             Some(Push::AskAgain(claim)) => self.events.send(Event::AskAgain(claim)),
+            // A claim for permits has to write the lock's record after its grant in any case.
+            Some(Push::NextInLine(claim)) if self.has_permits(claim) => {}
+            Some(Push::NextInLine(claim)) => self.events.send(Event::NextInLine(claim)),
             // Semaphores and read-write locks have their own message format.
             None => self.handle_record_message(payload),
         }

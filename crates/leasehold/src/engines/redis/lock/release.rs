@@ -13,7 +13,7 @@
 
 use super::claim_table::Connections;
 use super::locks::{Locks, Script, SendKind, reject, to_blocker};
-use crate::engine::{Operation, Reply, Request};
+use crate::engine::{Event, Operation, Reply, Request};
 use crate::engines::redis::transport::batch::PlainRelease;
 use crate::engines::redis::transport::connection::{Connection, Values};
 use crate::engines::redis::transport::errors::CommandError;
@@ -164,7 +164,7 @@ fn on_released(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, Comm
         // `Again` was handled above.
         Ok(ReleaseOutcome::Released | ReleaseOutcome::Again) => ReleaseReply::Released,
         Ok(ReleaseOutcome::NextInLine) => {
-            locks.events.next_in_line(request.claim);
+            locks.events.send(Event::NextInLine(request.claim));
             ReleaseReply::Released
         }
         Ok(ReleaseOutcome::Absent) => ReleaseReply::Absent,

@@ -15,7 +15,7 @@ use crate::engines::redis::transport::connection::{Connection, Values};
 use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::node::IO_TIMEOUT;
 use crate::error::Error;
-use leasehold_core::{ClaimId, Durability, LeaseSpan, ReleaseMode, RenewReply, Renewed};
+use leasehold_core::{ClaimId, Confirmation, LeaseSpan, ReleaseMode, RenewReply, Renewed};
 use leasehold_wire::{RenewOutcome, Reply as WireReply, release, renew};
 use redis::Value;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ impl Locks {
         // know. It may overtake other requests, so the claim must have none in flight. Detached
         // holds, lock delays and durable locks all need more than a new expiry.
         let is_detached = matches!(request.operation, Operation::Renew { detached: true, .. });
-        let is_durable = request.durability != Durability::Server;
+        let is_durable = request.confirmation != Confirmation::None;
         let is_plain = claims.has_single_task(request.claim)
             && !has_claim_in_flight
             && !is_detached
@@ -45,7 +45,7 @@ impl Locks {
 
         // `replicas=auto` confirms a renewal of a live claim only if a task waits for it.
         let precedes_task = claims.has_unconfirmed_grant(request.claim)
-            || (self.is_auto(&request) && claims.is_open(request.claim));
+            || (request.waits_for_online_replica() && claims.is_open(request.claim));
         drop(claims);
 
         if is_durable && precedes_task && !is_detached {
@@ -230,7 +230,7 @@ fn on_renew_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
         others_wait,
     };
 
-    let durable = request.durability != Durability::Server;
+    let durable = request.confirmation != Confirmation::None;
     let has_wanted_tokens = block.is_some() || wanted == 0;
     if !detached && !durable && has_wanted_tokens {
         return locks.reply(&request, Reply::Renew(Ok(RenewReply::Renewed(renewed))));

@@ -82,12 +82,12 @@ pub(crate) async fn diagnose(
 async fn check_votes(config: Config, runtime: &Runtime) -> Vec<Finding> {
     let client = Runtime::unique_id();
     let client_info = ClientInfo::this_process(None);
-    let context = Context {
-        runtime: runtime.clone(),
+    let context = Context::new(
+        runtime.clone(),
         client,
         client_info,
-        events: EventSender::new(|_| {}),
-    };
+        EventSender::new(|_| {}),
+    );
     let quorum = Quorum::new(config, &context);
 
     // A failure to connect shows in the server's vote.

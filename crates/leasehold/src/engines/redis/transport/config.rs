@@ -2,7 +2,7 @@
 
 use super::sentinel::Sentinels;
 use super::socket::{Connector, Stream};
-use crate::engine::UrlReplicas;
+use crate::engine::Confirmation;
 use crate::error::Error;
 use crate::net::Verify;
 use crate::url::opt_out::{has_insecure_mark, parse_opt_out, parse_verify_demand};
@@ -174,7 +174,7 @@ pub(crate) struct Target {
     pub(crate) db: u32,
     /// The key prefix, from which all names of keys and channels are built.
     pub(crate) space: Space,
-    pub(crate) replicas: Option<UrlReplicas>,
+    pub(crate) replicas: Confirmation,
     pub(crate) in_cluster: bool,
     /// True if requests for different locks may share a command. False for the nodes of a Cluster
     /// and the servers of Redlock.
@@ -469,18 +469,18 @@ fn parse_database(url: &Url, text: &str) -> Result<u32, Error> {
         .map_err(|_| invalid_option(url.as_str(), "database", text, "a number from 0"))
 }
 
-fn parse_replicas(url: &Url, query: &Query) -> Result<Option<UrlReplicas>, Error> {
+fn parse_replicas(url: &Url, query: &Query) -> Result<Confirmation, Error> {
     let Some(text) = query.get("replicas") else {
-        return Ok(None);
+        return Ok(Confirmation::None);
     };
 
     let value = text.trim_matches([' ', '"', '\'']);
     if value.eq_ignore_ascii_case("auto") {
-        return Ok(Some(UrlReplicas::Auto));
+        return Ok(Confirmation::OnlineReplica);
     }
     match value.parse() {
-        Ok(0) => Ok(None),
-        Ok(count) => Ok(Some(UrlReplicas::Count(count))),
+        Ok(0) => Ok(Confirmation::None),
+        Ok(count) => Ok(Confirmation::Replicas(count)),
         Err(_) => Err(invalid_option(
             url.as_str(),
             "replicas",
@@ -662,11 +662,11 @@ mod tests {
 
     #[test]
     fn replicas_are_auto_or_a_number() {
-        let auto = Some(UrlReplicas::Auto);
+        let auto = Confirmation::OnlineReplica;
         for (url, replicas) in [
-            ("redis://h", None),
-            ("redis://h?replicas=0", None),
-            ("redis://h?replicas=2", Some(UrlReplicas::Count(2))),
+            ("redis://h", Confirmation::None),
+            ("redis://h?replicas=0", Confirmation::None),
+            ("redis://h?replicas=2", Confirmation::Replicas(2)),
             ("redis://h?Replicas=%22AUTO%22", auto),
             ("redis+sentinel://a,b/main?replicas=auto", auto),
             ("redis+unix:///s?password=p&replicas=auto", auto),

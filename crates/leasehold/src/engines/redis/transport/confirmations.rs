@@ -18,10 +18,10 @@ use super::errors::{CommandError, read_only_error};
 use super::node::{ConnKind, Node};
 use super::online_replicas::OnlineReplicas;
 use super::script::{eval_cmd, single_reply, to_replies};
-use crate::engine::{Request, UrlReplicas};
+use crate::engine::Request;
 use crate::error::{Error, ErrorCause};
 use crate::runtime::Unpoisoned;
-use leasehold_core::{Durability, Instant};
+use leasehold_core::{Confirmation, Instant};
 use leasehold_wire::{Call, Reply, Space};
 use redis::{Cmd, cmd};
 use std::mem;
@@ -156,13 +156,13 @@ impl Confirmations {
     /// Takes all waiting claims that need the same durability as the first.
     fn take_batch(&self) -> (Vec<Unconfirmed>, Vec<OnConfirmed>) {
         let mut waiting = self.waiting.locked();
-        let Some(wanted) = waiting.first().map(|(first, _)| first.request.durability) else {
+        let Some(wanted) = waiting.first().map(|(first, _)| first.request.confirmation) else {
             return Default::default();
         };
 
         let (batch, later) = mem::take(&mut *waiting)
             .into_iter()
-            .partition(|(item, _)| item.request.durability == wanted);
+            .partition(|(item, _)| item.request.confirmation == wanted);
         *waiting = later;
         batch.into_iter().unzip()
     }
@@ -245,18 +245,18 @@ impl Node {
         // The reply must arrive before the caller times out.
         let timeout = timeout - (timeout / 4).min(MAX_REPLY_LATENCY);
 
-        match batch[0].request.durability {
-            UrlReplicas::AUTO_DURABILITY if self.target.replicas == Some(UrlReplicas::Auto) => {
+        match batch[0].request.confirmation {
+            Confirmation::OnlineReplica => {
                 self.wait_for_online_replica(conn, batch, timeout.min(MAX_REPLICA_LAG))
                     .await
             }
             // Such a lock needs no confirmation.
-            Durability::Server => Ok(batch.iter().map(|_| Ok(Reply::Nil)).collect()),
-            Durability::Replicas(required) => {
+            Confirmation::None => Ok(batch.iter().map(|_| Ok(Reply::Nil)).collect()),
+            Confirmation::Replicas(required) => {
                 self.wait_for_replicas(conn, batch, required, timeout.min(MAX_REPLICA_LAG))
                     .await
             }
-            Durability::Fsync => self.wait_for_disk(conn, batch, timeout).await,
+            Confirmation::Fsync => self.wait_for_disk(conn, batch, timeout).await,
         }
     }
 

@@ -6,7 +6,7 @@ use super::connection::Connection;
 use super::errors::{CommandError, read_only_error};
 use super::failover::FailoverTracker;
 use super::node::Node;
-use crate::engine::UrlReplicas;
+use crate::engine::Confirmation;
 use crate::error::Error;
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ impl Servers {
         None
     }
 
-    pub(crate) fn url_replicas(&self) -> Option<UrlReplicas> {
+    pub(crate) fn confirmation(&self) -> Confirmation {
         match self {
             Servers::One(node) => node.target.replicas,
             Servers::Cluster(cluster) => cluster.seeds[0].replicas,

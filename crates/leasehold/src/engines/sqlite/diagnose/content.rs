@@ -7,7 +7,7 @@ use super::header;
 use crate::engines::sqlite::file::with_suffix;
 use crate::engines::sqlite::store::{APPLICATION_ID, SCHEMA};
 use crate::finding::text;
-use crate::finding::{Finding, NO_TABLES_TITLE};
+use crate::finding::{Finding, FindingCause};
 use crate::runtime::Runtime;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
@@ -85,10 +85,10 @@ fn check_schema(path: &Path) -> (Finding, bool) {
         application = schema.application;
         version = schema.version;
         if application == 0 && version == 0 && !schema.has_tables {
-            let finding = Finding::note(id, NO_TABLES_TITLE, quoted(path)).means(
+            let finding = Finding::note(id, "the database has no tables", quoted(path)).means(
                 "the first lock makes it a lock database, so it must not be another application's",
             );
-            return (finding, false);
+            return (finding.caused_by(FindingCause::NoTables), false);
         }
     }
 
