@@ -132,7 +132,6 @@ pub(crate) struct Transport {
     pub(crate) connect: fn(usize, &str) -> Boxed<io::Result<DuplexStream>>,
     /// Learns of a host's request for the lock with this name.
     pub(crate) on_request: fn(usize, &str, ClaimId, Verb),
-    pub(crate) is_old_version: fn(usize) -> bool,
 }
 
 /// Starts a run with one process for each clock.
@@ -372,12 +371,6 @@ impl Simulator for VirtualRuntime {
     fn send(&self, pool: u64, request: NetworkRequest) -> Boxed<io::Result<NetworkResponse>> {
         let (client, network) = client_and_network();
         (network.send)(client, pool, request)
-    }
-
-    fn is_old_version(&self) -> bool {
-        // A guard that is dropped after the run can start a claim outside of any process.
-        let pair = EXECUTOR.with_borrow(|executor| executor.running_process.zip(executor.network));
-        pair.is_some_and(|(client, network)| (network.is_old_version)(client))
     }
 
     fn on_request(&self, lock: &str, claim: ClaimId, verb: Verb) {

@@ -125,7 +125,6 @@ impl Workload {
             clock,
             is_one_shot: random.percent(self.one_shot_percent),
             gateway_offset_s,
-            is_old_version: false,
         }
     }
 

@@ -18,7 +18,6 @@ mod guarantee;
 mod history;
 mod jobs;
 mod network;
-mod old_version;
 mod overload;
 mod random;
 mod redis;
@@ -90,7 +89,6 @@ fn simulate(scenario: &Scenario, is_traced: bool) -> History {
         send: network::send,
         connect: redis::connect,
         on_request,
-        is_old_version: network::is_old_version,
     };
     executor::start(
         scenario.seed,

@@ -9,10 +9,10 @@
 
 use crate::executor::{self, START_TIME, now, sleep, sleep_until, with_random};
 use crate::fault::{Fault, FaultKind};
+use crate::history;
 use crate::scenario::Scenario;
 use crate::stores::{self, Store};
 use crate::writes::Writes;
-use crate::{history, old_version};
 use leasehold::ClaimId;
 use leasehold::simulation::{Boxed, NetworkRequest, NetworkResponse};
 use leasehold_core::access::AccessRecord;
@@ -168,10 +168,6 @@ async fn hang_if_dead(host: usize, pool: u64) {
 
 pub(crate) fn delete_record(name: &str) {
     with(|network| network.store.delete_record(name));
-}
-
-pub(crate) fn is_old_version(host: usize) -> bool {
-    with(|network| network.scenario.hosts[host].is_old_version)
 }
 
 pub(crate) fn connect_time() -> Duration {
@@ -430,9 +426,6 @@ impl Network {
             let offset = self.scenario.hosts[route.host].gateway_offset_s;
             let date = stores::date((START_TIME + now()).as_secs().saturating_add_signed(offset));
             response.headers.push(("date", date.to_rfc2822()));
-        }
-        if self.scenario.hosts[route.host].is_old_version {
-            old_version::adapt_response(&mut response);
         }
         history::trace(route.host, || {
             let target = request.target.rsplit('/').next().unwrap_or_default();

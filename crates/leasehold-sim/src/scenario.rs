@@ -107,8 +107,6 @@ pub struct Host {
     pub is_one_shot: bool,
     /// How far the `Date` header of the host's HTTP gateway is ahead, in seconds.
     pub gateway_offset_s: i64,
-    /// True if its client treats Redis and databases as version 0.6.0 did.
-    pub is_old_version: bool,
 }
 
 /// One acquire, the work under the lock, and the release.

@@ -38,7 +38,7 @@ impl Call {
         self.with_wait_option("skippable")
     }
 
-    /// Says that the client of this [`claim`] call gets no notifications, but is no older version.
+    /// Says that the client of this [`claim`] call gets no notifications.
     #[must_use]
     pub fn polling(self) -> Call {
         self.with_wait_option("polling")

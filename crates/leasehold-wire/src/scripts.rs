@@ -23,8 +23,7 @@
 //!
 //! - `keep` starts a cooldown.
 //! - `hot` also sends `next <claim>` to the waiter behind the new holder, which may then extend its
-//!   queue entry to a full TTL. Clients up to 0.5.0 ignore that message. If no waiter is left, the
-//!   reply says so.
+//!   queue entry to a full TTL. If no waiter is left, the reply says so.
 //! - `revoke` notifies the holder, which keeps the lock until it releases it or its lease expires.
 //! - `now` notifies the holder and force-releases the lock.
 //! - `quiet`, on Redlock, withdraws a vote without notifying the first waiter.
@@ -37,11 +36,12 @@
 //! it wants.
 //!
 //! Two leading zeros in `<spare>` mark a mutex waiter whose client this server could reach at its last
-//! request. A grant skips that waiter while its channel has no receiver. Scripts up to 0.7.0 read
-//! the same number, and skip no such waiter. Redlock's gate and claims for permits are never marked.
+//! request. A grant skips that waiter while its channel has no receiver. Redlock's gate and
+//! claims for permits are never marked.
 //!
-//! Any other mutex waiter has a leading zero in `<margin_us>`, which earlier scripts read as the same
-//! number. So an entry without either mark may be that of a client that never backs off.
+//! Any other mutex waiter has a leading zero in `<margin_us>`. Either mark says that the client backs
+//! off from an overloaded lock. Behind an entry without one, the scripts of other clients on the
+//! store may ignore their queue limit.
 //!
 //! `PUBSUB NUMSUB` counts the receivers. If it is denied or finds none, an empty message decides,
 //! which also reaches subscribers to a pattern. From Redis 7 on, the script checks its permission

@@ -14,9 +14,9 @@
 //! For example, a claim for 1 of 5 permits waits behind a mutex as 1 of 1, and keeps "1 of 5".
 //! When the mutex is released, the capacity becomes 5, and the claim takes one permit.
 //!
-//! Each client applies these rules itself, and clients of earlier versions may write the same
-//! record. Some of them know only mutexes, and some would let a semaphore's claim hold as a reader.
-//! The special cases below keep the lock safe with those clients.
+//! Each client applies these rules itself, so all clients of a store must agree on them. An entry
+//! may lack its original request, as after an appended line. The special cases below keep the
+//! capacity while such an entry could be granted as a kind of lock that its claim did not ask for.
 
 use super::record::{QueueEntry, Record};
 use crate::claim::{ClaimId, PermitRequest};
@@ -36,25 +36,6 @@ impl Record {
         let entry = self.queue.iter().find(|entry| entry.claim == claim);
         let is_complete = |entry: &QueueEntry| entry.original_request.is_some() || !self.is_mixed();
         self.capacity == want.capacity() && entry.is_some_and(is_complete)
-    }
-
-    /// Returns a predicate for the entries whose [original request](QueueEntry::original_request) must be hidden from earlier
-    /// versions. They would act on it by letting a semaphore share a read-write lock's permits.
-    /// The caller stores such a request in a form that those versions do not read as one.
-    pub fn hides_note(&self) -> impl Fn(&QueueEntry) -> bool + use<> {
-        let is_rw = |entry: &QueueEntry| {
-            entry
-                .original_request
-                .is_some_and(|asked| asked.capacity() == PermitRequest::READERS)
-        };
-        let has_rw = self.capacity == PermitRequest::READERS || self.queue.iter().any(is_rw);
-
-        move |entry| {
-            has_rw
-                && entry
-                    .original_request
-                    .is_some_and(|asked| asked.is_other_kind(PermitRequest::READERS))
-        }
     }
 
     /// True if a waiter's entry must keep its original request.
@@ -92,9 +73,9 @@ impl Record {
             return;
         };
 
-        // A mutex waiter without an original request may be a client that only knows mutexes. With a larger
-        // capacity, its renewal of one permit would free the others while it believes that it holds
-        // alone. So the capacity stays 1 until no such waiter is left.
+        // A waiter without an original request may be a mutex that renews just one permit. With a
+        // larger capacity, that would free the others while it believes that it holds alone. So the
+        // capacity stays 1 until no such waiter is left.
         if before == 1
             && self
                 .queue
@@ -104,9 +85,9 @@ impl Record {
             return;
         }
 
-        // A waiter for some of a semaphore's permits may belong to an earlier version, which would
-        // continue as a reader if the lock became a read-write lock. So the semaphore's capacity
-        // stays, and readers use its permits, until no such waiter is left.
+        // A waiter for some of a semaphore's permits must not continue as a reader, which would lift
+        // its limit. So the semaphore's capacity stays, and readers use its permits, until no such
+        // waiter is left.
         let is_partial =
             |entry: &QueueEntry| entry.original_request.is_none() && entry.permits < before;
         if before != PermitRequest::READERS && self.queue.iter().any(is_partial) {

@@ -725,7 +725,7 @@ fn hold_stays_detached_after_renewal() {
     );
 }
 
-/// Earlier versions would turn a waiting semaphore into a reader at its next request.
+/// As a reader, the waiting claim would exceed the limit of its semaphore.
 #[test]
 fn readers_use_semaphore_permits_while_its_claim_waits() {
     let holders_after = |last: ClaimRequest| {

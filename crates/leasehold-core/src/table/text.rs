@@ -10,8 +10,7 @@
 //! The first line has three more fields while the record is open to [edits](super::Edit).
 //!
 //! A waiter for another kind of lock than the one in use ends its line with the permits
-//! and capacity that it requested. A leading `?` [hides](Record::hides_note) them from earlier
-//! versions, which skip them unless they start with a number.
+//! and capacity that it requested. A stored record may have a `?` before them, which means nothing.
 //!
 //! Times are microseconds from the time of the write. The last line was appended `OFFSET` later,
 //! and adds or refreshes a waiter. A token that the write itself issued is `+N`, its index in that
@@ -98,7 +97,6 @@ impl Record {
             );
         }
 
-        let hides_note = self.hides_note();
         for entry in &self.queue {
             let QueueEntry {
                 claim,
@@ -119,8 +117,7 @@ impl Record {
                 no.0
             );
             if let Some(asked) = entry.original_request {
-                let mark = if hides_note(entry) { "?" } else { "" };
-                let _ = write!(text, " {mark}{} {}", asked.permits(), asked.capacity());
+                let _ = write!(text, " {} {}", asked.permits(), asked.capacity());
             }
             text.push('\n');
         }

@@ -1,4 +1,4 @@
-//! Claims of all kinds on one record, together with old clients that only know mutexes.
+//! Claims of all kinds on one record, also if its entries lose their original requests.
 
 use leasehold_core::table::{Record, RecordRequest, Tokens};
 use leasehold_core::{
@@ -25,29 +25,16 @@ const REQUESTS: [(u32, u32); 12] = [
 
 const READER: (u32, u32) = (1, PermitRequest::READERS);
 
-/// The first this many clients run the earlier version.
-const OLD_CLIENTS: usize = 2;
+/// The first this many clients know only mutexes.
+const MUTEX_CLIENTS: usize = 2;
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    Claim {
-        client: usize,
-        wait: bool,
-    },
-    Renew {
-        client: usize,
-    },
-    Release {
-        client: usize,
-    },
-    Resize {
-        capacity: u32,
-    },
-    /// A client of 0.1.0 rewrites the record.
-    DropHiddenNotes,
-    Advance {
-        ms: u64,
-    },
+    Claim { client: usize, wait: bool },
+    Renew { client: usize },
+    Release { client: usize },
+    Resize { capacity: u32 },
+    Advance { ms: u64 },
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -57,7 +44,6 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         3 => client.clone().prop_map(|client| Step::Renew { client }),
         5 => client.prop_map(|client| Step::Release { client }),
         1 => (1..12u32).prop_map(|capacity| Step::Resize { capacity }),
-        1 => Just(Step::DropHiddenNotes),
         4 => (1..300u64).prop_map(|ms| Step::Advance { ms }),
     ];
     prop::collection::vec(step, 1..80)
@@ -72,15 +58,15 @@ struct Model {
 
 impl Model {
     fn execute(&mut self, client: usize, operation: Operation) {
-        let is_old = client < OLD_CLIENTS;
+        let knows_only_mutexes = client < MUTEX_CLIENTS;
         let is_claim = matches!(operation, Operation::Claim(_));
-        if is_old {
+        if knows_only_mutexes {
             let in_use = !self.record.view(self.now).is_free();
             if is_claim && in_use && self.record.capacity != 1 {
-                // An old client rejects such a claim locally.
+                // It rejects such a claim locally.
                 return;
             }
-            // An old client does not know notes, so it drops them when it writes.
+            // It drops the original requests when it writes.
             self.record
                 .queue
                 .iter_mut()
@@ -88,7 +74,7 @@ impl Model {
         }
         let (permits, capacity) = REQUESTS[client];
         let want = PermitRequest::new(permits, capacity).unwrap();
-        let want = if is_claim || is_old || client.is_multiple_of(2) {
+        let want = if is_claim || knows_only_mutexes || client.is_multiple_of(2) {
             want
         } else {
             PermitRequest::AS_HELD
@@ -132,29 +118,6 @@ impl Model {
             Step::Resize { capacity } => {
                 self.record
                     .resize(self.now, capacity, &mut Tokens::of_next_write());
-            }
-            Step::DropHiddenNotes => {
-                let hides_note = self.record.hides_note();
-                let hidden = self
-                    .record
-                    .queue
-                    .iter_mut()
-                    .filter(|entry| hides_note(entry));
-                hidden.for_each(|entry| entry.original_request = None);
-                // That release applies the first note to all waiters, if it can read every note.
-                let notes = self.record.queue.iter().map(|entry| entry.original_request);
-                let notes: Vec<PermitRequest> = notes.collect::<Option<_>>().unwrap_or_default();
-                if notes
-                    .first()
-                    .is_some_and(|first| first.capacity() == PermitRequest::READERS)
-                {
-                    assert!(
-                        !notes
-                            .iter()
-                            .any(|note| note.is_other_kind(PermitRequest::READERS)),
-                        "{notes:?}"
-                    );
-                }
             }
             Step::Advance { ms } => self.now = self.now + Duration::from_millis(ms),
         }

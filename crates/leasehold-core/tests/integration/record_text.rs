@@ -309,7 +309,7 @@ fn waiter_behind_mutex_notes_its_original_request() {
     let read = Record::read(&text, now, 0).unwrap();
     assert!(
         !read.knows_waiter(late.claim, late.want),
-        "only a note tells it from an old client"
+        "its entry needs the original request"
     );
 }
 

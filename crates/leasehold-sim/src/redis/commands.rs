@@ -50,7 +50,6 @@ impl Deployment {
                 let mut call = CallContext {
                     server: id,
                     is_asking,
-                    is_old_version: self.session(session).is_old_version,
                     written_keys: Vec::new(),
                 };
                 let reply = self.execute_data(&mut call, args);
@@ -130,15 +129,12 @@ impl Deployment {
         if let Some(redirect) = self.redirect(call.server, keys(args), call.is_asking) {
             return redirect;
         }
-        let mut digest = match args[0].as_str() {
+        let digest = match args[0].as_str() {
             "EVAL" => self.load_script(call.server, &args[1]),
             "EVALSHA" if self.server(call.server).scripts.contains(&args[1]) => args[1].clone(),
             "EVALSHA" => return error("NOSCRIPT No matching script"),
             _ => return self.apply_command(call, args),
         };
-        if call.is_old_version {
-            digest = scripts::load_old_version(&digest);
-        }
 
         scripts::run(&digest, args, |args| {
             match self.redirect(call.server, keys(args), call.is_asking) {
@@ -236,6 +232,5 @@ impl Deployment {
 struct CallContext {
     server: ServerId,
     is_asking: bool,
-    is_old_version: bool,
     written_keys: Vec<String>,
 }

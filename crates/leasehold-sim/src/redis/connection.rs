@@ -34,8 +34,6 @@ pub(super) struct Session {
     /// The index of a sentinel.
     pub(super) sentinel: Option<usize>,
     pub(super) channels: BTreeSet<String>,
-    /// See [`Host::is_old_version`](crate::Host::is_old_version).
-    pub(super) is_old_version: bool,
     /// True after `ASKING`.
     pub(super) is_asking: bool,
     /// The replication offset of the session's last write.
@@ -87,7 +85,6 @@ fn accept(route: Route, server: Option<ServerId>, sentinel: Option<usize>) -> Du
         server,
         sentinel,
         channels: BTreeSet::new(),
-        is_old_version: network::is_old_version(route.host),
         is_asking: false,
         offset: 0,
         route,

@@ -45,16 +45,6 @@ pub(super) fn load(source: &str) -> String {
     })
 }
 
-/// Compiles the [old version](crate::old_version) of a loaded script, and returns its digest.
-pub(super) fn load_old_version(digest: &str) -> String {
-    let source = INTERPRETER.with(|this| {
-        let digests = this.digests.borrow();
-        let found = digests.iter().find(|(_, loaded)| *loaded == digest);
-        crate::old_version::script(found.expect("the script is loaded").0)
-    });
-    load(&source)
-}
-
 /// Applies the change that `cargo xtask mutants` is testing, if any.
 fn mutated(source: &str) -> String {
     match ["LEASEHOLD_LUA_ORIGINAL", "LEASEHOLD_LUA_MUTANT"].map(std::env::var) {

@@ -9,7 +9,7 @@ local skipped = {}
 
 for position = 1, #KEYS do
   -- With pcall, a key of another type does not fail the other locks. MGET would be faster, but
-  -- ACLs that were written for earlier versions do not allow it.
+  -- the ACL in the manual does not allow it.
   if redis.pcall('GET', KEYS[position]) == ARGV[position] then
     released[#released + 1] = KEYS[position]
   else

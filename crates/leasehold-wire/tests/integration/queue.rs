@@ -621,11 +621,11 @@ fn queue_limit_keeps_out_only_new_claims() {
     }
     assert_eq!(lock.queue(), [3, 4]);
 
-    // One claim may follow that of an older client.
+    // The entry of a claim for permits has no mark, and does not lift the limit.
     lock.enqueue(6, 1);
     for serial in [7, 8] {
         let call = claim(lock.keys.clone(), claim_id(serial), LONG_TERMS, options);
         lock.connection.call(&call.skippable().with_queue_limit(0));
     }
-    assert_eq!(lock.queue(), [3, 4, 6, 7]);
+    assert_eq!(lock.queue(), [3, 4, 6]);
 }

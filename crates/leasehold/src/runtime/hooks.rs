@@ -41,10 +41,6 @@ pub trait Simulator: Sync {
     fn send(&self, pool: u64, request: NetworkRequest) -> Boxed<io::Result<NetworkResponse>>;
     /// Learns of a request that the driver is about to send, so that a fault can be aimed at it.
     fn on_request(&self, lock: &str, claim: ClaimId, verb: Verb);
-    /// True if the process acts as a version that edits no records.
-    fn is_old_version(&self) -> bool {
-        false
-    }
 }
 
 /// A request to a simulated store, in the form of HTTP.

@@ -86,12 +86,10 @@ fn release_removes_a_claim_that_is_still_being_committed() {
     scenario.commit_latency = MS * 100;
     scenario.isolates_commits = true;
 
-    // An old reader keeps the record closed to edits.
-    let old = Host {
-        is_old_version: true,
-        ..Host::default()
-    };
-    scenario.add_host(old, [Job::new(LockKind::Read, START / 2, SECOND * 2)]);
+    // A reader's cooldown keeps the record closed to edits.
+    let mut reader = Job::new(LockKind::Read, START / 2, MS);
+    reader.options.min_hold = SECOND * 2;
+    scenario.add_host(Host::default(), [reader]);
     // This acquire is cancelled before it can repeat its request.
     let cancelled = Job {
         timeout: Some(ROUND_TRIP * 2),
@@ -117,65 +115,6 @@ fn release_removes_a_claim_that_is_still_being_committed() {
 
         assert!(attempts[2].granted().is_some(), "seed {seed}");
     }
-}
-
-#[test]
-fn old_reader_keeps_its_lock_among_edits_on_a_database() {
-    let [_, database, _] = stores();
-    assert_old_reader_keeps_its_lock([database]);
-}
-
-#[test]
-#[ignore = "run by `cargo xtask test --long`"]
-fn old_reader_keeps_its_lock_among_edits_on_the_other_stores() {
-    let [redis, _, polled] = stores();
-    assert_old_reader_keeps_its_lock([redis, polled]);
-}
-
-fn assert_old_reader_keeps_its_lock(stores: impl IntoIterator<Item = Scenario>) {
-    let mut job = Job::new(LockKind::Read, RUSH, SECOND * 2);
-    job.options.ttl = SECOND * 3 / 2;
-    let old = Host {
-        is_old_version: true,
-        ..Host::default()
-    };
-
-    for store in stores {
-        let history = run_with(Workload::Readers.on(store, 24, 20), old, job);
-
-        let old_reader = history.attempts.last().unwrap();
-        assert!(
-            old_reader.released.is_some() && old_reader.loss.is_none(),
-            "{old_reader:?}"
-        );
-        // Only swaps can have kept the fleet busy for so long.
-        assert!(
-            history
-                .attempts
-                .iter()
-                .filter(|attempt| attempt.granted() > Some(RUSH + job.work))
-                .count()
-                > 24
-        );
-    }
-}
-
-#[test]
-#[ignore = "run by `cargo xtask test --long`"]
-fn old_non_blocking_reader_gets_in_among_editing_readers() {
-    let job = Job {
-        timeout: Some(Duration::ZERO),
-        ..Job::new(LockKind::Read, RUSH, MS)
-    };
-    let old = Host {
-        is_old_version: true,
-        ..Host::default()
-    };
-    let [redis, ..] = stores();
-
-    let history = run_with(Workload::Readers.on(redis, CLIENTS, 80), old, job);
-
-    assert!(history.attempts.last().unwrap().is_release_confirmed);
 }
 
 #[test]

@@ -437,24 +437,13 @@ fn extension_ends_with_the_next_heartbeat() {
     let crash = OPENING + SECOND * 3;
 
     for store in EXTENDING_STORES {
-        let mut scenario = sale_that_cools_down(store, SECOND * 4);
+        let scenario = sale_that_cools_down(store, SECOND * 4);
         let recovery = recovery_time(&scenario, VICTIM, crash);
 
         assert!(
             recovery < SECOND * 6 + detection_time(store),
             "{store:?}: {recovery:?}"
         );
-
-        // The simulator has no old client for etcd.
-        if store != StoreKind::Etcd {
-            for host in &mut scenario.hosts {
-                host.is_old_version = true;
-            }
-            assert!(
-                recovery_time(&scenario, VICTIM, crash) > SECOND * 20,
-                "{store:?}"
-            );
-        }
     }
 }
 
@@ -498,16 +487,8 @@ pub fn extension_ended_just_before_grant() -> Scenario {
 
 #[test]
 fn no_deadline_rests_on_an_extension_that_has_ended() {
-    let scenarios = EXTENDING_STORES.into_iter().flat_map(disturbed_extensions);
-    let old_hosts = (VICTIM - 1..=VICTIM + 1).cycle();
-
-    for (mut scenario, old_host) in scenarios.zip(old_hosts) {
+    for scenario in EXTENDING_STORES.into_iter().flat_map(disturbed_extensions) {
         run_checked(&scenario);
-
-        if scenario.store != StoreKind::Etcd {
-            scenario.hosts[old_host].is_old_version = true;
-            run_checked(&scenario);
-        }
     }
 }
 

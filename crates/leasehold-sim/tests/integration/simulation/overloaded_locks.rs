@@ -155,36 +155,6 @@ fn permits_stay_busy_in_a_store_without_notifications() {
 }
 
 #[test]
-fn new_clients_keep_their_share_beside_old_ones() {
-    let [mut scenario, _, _] = stores();
-    scenario.round_trip = MS * 5;
-    add_requests(&mut scenario, 4, MS * 7, START..SECOND * 16);
-    for host in &mut scenario.hosts[..2] {
-        host.is_old_version = true;
-    }
-
-    let (old, new): (Vec<_>, Vec<_>) = run(&scenario)
-        .into_iter()
-        .partition(|attempt| attempt.job.host < 2);
-
-    let [old, new] = [old, new].map(|attempts| grants_in(&attempts, SECOND * 6..SECOND * 16));
-    assert!(old.min(new) * 4 > old + new, "{old} and {new}");
-}
-
-#[test]
-fn permits_stay_busy_beside_a_quiet_old_client() {
-    let [mut scenario, _, _] = stores();
-    scenario.round_trip = MS * 20;
-    add_requests(&mut scenario, 1, SECOND * 2, START..SECOND * 8);
-    add_requests(&mut scenario, 2, MS * 7, START..SECOND * 8);
-    scenario.hosts[0].is_old_version = true;
-
-    let grants = grants_in(&run(&scenario), SECOND * 6..SECOND * 8);
-
-    assert!(grants >= 50, "{grants}");
-}
-
-#[test]
 fn busy_client_gets_its_turns_beside_quiet_ones() {
     let [_, mut scenario, _] = stores();
     scenario.round_trip = MS * 20;

@@ -216,8 +216,8 @@ impl Transaction<'_> {
                 waiter_row.and_then(|row| PermitRequest::new(row.permits, row.capacity));
             let requested = requested.unwrap_or_else(|| requested_permits(new.claim, requests));
 
-            // A mutex is stored as one permit of one, whatever the capacity. A version that knows
-            // only mutexes renews one permit, and would otherwise be left with one of several.
+            // A mutex is stored as one permit of one, whatever the capacity. Its holder may
+            // renew just one permit, and would otherwise be left with one of several.
             let is_mutex = requested == PermitRequest::MUTEX;
             let (permits, capacity) = if is_mutex {
                 (1, 1)
@@ -225,7 +225,7 @@ impl Transaction<'_> {
                 (new.permits, record.capacity)
             };
 
-            // A waiter of an earlier version may know this clock only by the ID in its own row.
+            // The waiter may know this clock only by the ID in its own row.
             let origin = match waiter_row {
                 Some(row) if row.origin.is_from(self.local) => row.origin.clone(),
                 _ => RowOrigin::written_by(self.local),
@@ -294,11 +294,6 @@ impl Transaction<'_> {
     ) -> Result<()> {
         let mut paired = 0;
 
-        // A waiter's *note* is its original request for permits, which it keeps while another kind
-        // of lock uses the name. Given some notes, earlier versions would let a semaphore share a
-        // read-write lock's permits. Those are stored *hidden*: in a form that such a version reads
-        // as a request for all permits.
-        let hides_note = record.hides_note();
         for (row, old) in lock.waiters.rows.iter().zip(&lock.record.queue) {
             let is_same = |new: &&QueueEntry| (new.claim, new.since) == (old.claim, old.since);
             let Some(new) = record.queue.get(paired).filter(is_same) else {
@@ -318,10 +313,6 @@ impl Transaction<'_> {
                     requested_permits(new.claim, requests),
                 ))?;
             }
-
-            if hides_note(new) != row.is_hidden {
-                self.rows.hide_waiter(row, !row.is_hidden)?;
-            }
         }
 
         // The remaining entries are new, and join the end of the whole queue, not of the window.
@@ -330,10 +321,7 @@ impl Transaction<'_> {
             .zip(lock.waiters.last_arrival + 1..)
         {
             let row = self.waiter_row(lock, new, arrival, requested_permits(new.claim, requests));
-            self.rows.insert_waiter(&WaiterRow {
-                is_hidden: hides_note(new),
-                ..row
-            })?;
+            self.rows.insert_waiter(&row)?;
         }
 
         Ok(())
@@ -354,7 +342,6 @@ impl Transaction<'_> {
             claim: new.claim,
             permits: want.permits(),
             capacity: want.capacity(),
-            is_hidden: false,
             request_no: new.no,
             since: origin.to_row_time(self.local.now, self.local),
             expires_at: origin.to_row_time(instant_nanos(new.end), self.local),

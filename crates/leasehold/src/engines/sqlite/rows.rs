@@ -89,15 +89,6 @@ pub(super) struct WaiterRow {
     pub(super) claim: ClaimId,
     pub(super) permits: u32,
     pub(super) capacity: u32,
-    /// True if the row hides its *note* from clients of version 0.1.0.
-    ///
-    /// A lock has one capacity at a time. A claim for 1 of 5 permits therefore waits behind a mutex
-    /// as 1 of 1. Its note keeps the original "1 of 5", which applies once the mutex is released.
-    ///
-    /// Version 0.1.0 would use a semaphore's note to admit it as a reader of a read-write lock, so
-    /// that the semaphore loses its limit. The note is hidden while such a lock is in use or waited
-    /// for: see [`Record::hides_note`](leasehold_core::table::Record::hides_note).
-    pub(super) is_hidden: bool,
     pub(super) request_no: ReqNo,
     pub(super) since: Nanos,
     pub(super) expires_at: Nanos,
@@ -114,32 +105,21 @@ impl WaiterRow {
         self.origin.remaining(self.expires_at, self.ttl, local)
     }
 
-    /// Returns the `permits` column. A hidden row has the capacity added, which `from_row`
-    /// subtracts again. Version 0.1.0 reads more permits than the capacity as a claim for all
-    /// permits, without a note.
-    fn stored_permits(&self) -> u32 {
-        match self.permits.checked_add(self.capacity) {
-            Some(sum) if self.is_hidden => sum,
-            _ => self.permits,
-        }
-    }
-
     fn from_row(row: &Row<'_>) -> Result<WaiterRow> {
         let permits: u32 = row.get(3)?;
         let capacity: u32 = row.get(4)?;
-        let is_hidden = permits > capacity;
 
         Ok(WaiterRow {
             resource: row.get(0)?,
             arrival: row.get(1)?,
             claim: parse_column(row, 2)?,
-            permits: if is_hidden {
+            // A stored row may have the capacity added to its permits.
+            permits: if permits > capacity {
                 permits - capacity
             } else {
                 permits
             },
             capacity,
-            is_hidden,
             request_no: ReqNo(row.get(5)?),
             since: row.get(6)?,
             expires_at: row.get(7)?,
@@ -290,7 +270,7 @@ impl Rows<'_> {
                 row.resource,
                 row.arrival,
                 row.claim.to_string(),
-                row.stored_permits(),
+                row.permits,
                 row.capacity,
                 row.request_no.0,
                 row.since,
@@ -315,20 +295,6 @@ impl Rows<'_> {
             row.lock_delay
         ];
         self.run(include_str!("sql/update_waiter.sql"), values)
-    }
-
-    /// Hides or reveals the note of a queued waiter. That depends on the lock's other claims, so it
-    /// can change as those of a read-write lock come and go.
-    pub(super) fn hide_waiter(self, row: &WaiterRow, is_hidden: bool) -> Result<()> {
-        let permits = WaiterRow {
-            is_hidden,
-            ..row.clone()
-        }
-        .stored_permits();
-        self.run(
-            include_str!("sql/set_waiter_permits.sql"),
-            params![row.resource, row.arrival, permits],
-        )
     }
 
     pub(super) fn delete_waiter(self, row: &WaiterRow) -> Result<()> {

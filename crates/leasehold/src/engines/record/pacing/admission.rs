@@ -6,10 +6,8 @@
 //! (RTT) of a write allows. An edit cannot conflict, but its commit takes the record's time. The other
 //! waiters stay outside the queue: they only read, and are unordered.
 
-use super::old_clients::has_mostly_old_waiters;
 use super::rtt::MIN_SAMPLES;
 use crate::engine::{Operation, Request};
-use crate::engines::record::store::Stored;
 use leasehold_core::table::{QueueEntry, Record};
 use leasehold_core::{Instant, ReqNo};
 use std::collections::BTreeSet;
@@ -50,11 +48,10 @@ pub(super) struct AdmissionFacts {
 
 pub(super) fn decide(
     record: &Record,
-    stored: &Stored,
+    now: Instant,
     request: &Request,
     facts: AdmissionFacts,
 ) -> Admission {
-    let now = stored.now;
     let limit = facts.limit;
     let ahead = record.waiters_before(now, request.claim);
     if ahead >= facts.max_len {
@@ -67,9 +64,8 @@ pub(super) fn decide(
     let is_admitted = if let Some(entry) = entry_of(record, now, request) {
         ahead < stay_limit(limit) || is_latecomer(entry, now) && has_quota()
     } else if let Some(turns) = facts.turn_limit {
-        let takes_turns = is_first_claim(request) && has_mostly_old_waiters(record, stored);
         let is_harmless = ahead < facts.harmless_len as usize;
-        takes_turns || ahead < limit && (is_harmless || is_short(record, now, turns))
+        ahead < limit && (is_harmless || is_short(record, now, turns))
     } else if is_first_claim(request) && facts.joins_blindly {
         // A blind edit would have added its entry too. It expires unless the queue moves quickly.
         true
@@ -123,7 +119,7 @@ fn has_room_for_client(record: &Record, request: &Request, limit: usize) -> bool
 }
 
 /// Workers that queue again after each hold would take every vacancy, so latecomers have a quota of
-/// their own. It grows beside clients with a higher limit, such as nearer or older ones.
+/// their own. It grows beside clients with a higher limit, such as nearer ones.
 fn has_room_for_latecomer(record: &Record, now: Instant, request: &Request, limit: usize) -> bool {
     let mut latecomers = 0;
     let mut refreshed: usize = 0;
@@ -169,8 +165,6 @@ pub(crate) fn entry_of<'a>(
 mod tests {
     use super::Admission::{Admitted, Lottery, Rejected};
     use super::*;
-    use crate::engine::ClientInfo;
-    use crate::engines::record::store::text;
     use leasehold_core::{ClaimId, ClaimOptions, LeaseTerms, ResourceName};
     use std::time::Duration;
 
@@ -187,17 +181,14 @@ mod tests {
 
     /// Decides on request `number` of `claim`, if the claims 0 to `len` - 1 of client 1 are queued.
     fn decide_on(claim: ClaimId, number: u32, len: u64, facts: AdmissionFacts) -> Admission {
-        let stored = Stored {
-            text: text::marked_client_line(1, &ClientInfo::this_process(None), true),
-            ..Stored::absent()
-        };
+        let now = Instant::from_nanos(1_000_000_000_000);
         let entry = |serial| QueueEntry {
             claim: ClaimId::new(1, serial),
             permits: 1,
             original_request: None,
             no: ReqNo(1),
-            since: stored.now,
-            end: stored.now + HEARTBEAT * 3,
+            since: now,
+            end: now + HEARTBEAT * 3,
             margin: HEARTBEAT,
             lock_delay: Duration::ZERO,
         };
@@ -221,7 +212,7 @@ mod tests {
         };
         let name = ResourceName::new("a").unwrap();
         let request = Request::new(name, claim, terms, Operation::Claim(options));
-        decide(&record, &stored, &request, facts)
+        decide(&record, now, &request, facts)
     }
 
     #[test]

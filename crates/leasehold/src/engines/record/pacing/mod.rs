@@ -8,16 +8,13 @@
 //! - `admission` is the decision, as a pure function.
 //! - `waiters` gathers its facts, and moves the waiter to its next state.
 //! - `rtt` and `contention` are what the [`Pacer`] knows of the store and of each lock.
-//! - `old_clients` has what only clients of earlier versions need. A first reader can skip it.
 
 mod admission;
 mod contention;
-mod old_clients;
 mod rtt;
 mod waiters;
 
 pub(super) use admission::{entry_of, is_waiting_claim};
-pub(super) use old_clients::MAX_OLD_BACKOFF_DELAY;
 
 use crate::engine::{Event, Operation, Request, Symptom};
 use crate::engines::record::claims::{Claims, RecentLocks};

@@ -133,7 +133,7 @@ impl Pacer {
                 && !(is_long && self.has_slow_commits(request)),
             is_outside,
         };
-        let is_admitted = match decide(record, stored, request, facts) {
+        let is_admitted = match decide(record, stored.now, request, facts) {
             Admission::Admitted => true,
             Admission::Rejected => false,
             Admission::Lottery { halvings } => self.wins_lottery(request, halvings),

@@ -14,24 +14,20 @@ use std::collections::BTreeMap;
 /// The line of each client, by client id.
 pub(crate) struct ClientLines<'a>(BTreeMap<u64, &'a str>);
 
-pub(crate) fn client_line(client: u64, info: &ClientInfo) -> String {
-    let json = serde_json::to_string(info).expect("strings and a number serialize to JSON");
-    format!("i {client:016x} {json}\n")
-}
-
-/// Starts the JSON of a client that edits. Earlier versions ignore the field.
+/// Starts the JSON of a client that edits records, and pauses edits for its swaps.
 const EDITS_MARK: &str = r#"{"edits":1,"#;
 
-/// Starts the JSON of any other client. Version 0.7.0 takes one without a mark for an older one.
+/// Starts the JSON of any other client.
 const NO_EDITS_MARK: &str = r#"{"edits":0,"#;
 
-/// Follows those marks if the client backs off from an overloaded lock, which 0.7.0 does not.
+/// Says that the client backs off from an overloaded lock. It is a part of the stored format:
+/// without it, other clients on the store may stop backing off, so as not to be starved.
 const YIELDS_MARK: &str = r#""yields":1,"#;
 
-/// Like [`client_line`], but says whether the client edits records, and pauses edits for its swaps.
-pub(crate) fn marked_client_line(client: u64, info: &ClientInfo, edits: bool) -> String {
+pub(crate) fn client_line(client: u64, info: &ClientInfo, edits: bool) -> String {
+    let json = serde_json::to_string(info).expect("strings and a number serialize to JSON");
     let mark = if edits { EDITS_MARK } else { NO_EDITS_MARK };
-    client_line(client, info).replacen('{', &[mark, YIELDS_MARK].concat(), 1)
+    format!("i {client:016x} {json}\n").replacen('{', &[mark, YIELDS_MARK].concat(), 1)
 }
 
 /// Parses a stored record.
@@ -82,13 +78,6 @@ impl<'a> ClientLines<'a> {
                 .filter_map(|line| Some((read_line(line)?.0, line)))
                 .collect(),
         )
-    }
-
-    /// True if this client keeps joining the queue of an overloaded lock.
-    pub(crate) fn never_yields(&self, client: u64) -> bool {
-        self.0
-            .get(&client)
-            .is_some_and(|line| !line.contains(YIELDS_MARK))
     }
 
     /// False if the record names a client whose swaps would never succeed among edits.
