@@ -18,9 +18,8 @@ impl ResourceName {
     pub const MAX_BYTES: usize = 512;
 
     /// The prefix of a notice's name. A *notice* tells monitors a fact about a claim, and is stored
-    /// as an ordinary lock. No user's lock can have this prefix, since it has a control character,
-    /// and earlier versions skip such a name as invalid. The braces keep all notices in one slot of
-    /// a Redis Cluster.
+    /// as an ordinary lock. No user's lock can have this prefix, since it has a control character.
+    /// The braces keep all notices in one slot of a Redis Cluster.
     #[doc(hidden)]
     pub const NOTICE: &str = "\u{1}{notice}:";
 

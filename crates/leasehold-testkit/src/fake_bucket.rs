@@ -62,9 +62,8 @@ impl FakeBucket {
         self.state.lock().unwrap().1 = Box::new(quirk);
     }
 
-    /// Writes the object by which Leasehold 0.1.0 notes that it has tested
-    /// the bucket's conditional writes.
-    pub fn put_old_marker(&self) {
+    /// Writes a marker which says that the bucket has conditional writes, but names no form of ETag.
+    pub fn put_marker_without_form(&self) {
         let note = "This store replaces an object only if no other client has changed it.\n";
         self.state
             .lock()

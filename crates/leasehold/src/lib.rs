@@ -29,7 +29,6 @@
 //! | metrics and logs | [`observers`], [`Observer`] |
 //! | the options in the URL of a store | [`engines`] |
 //! | a URL without its password, for logs | [`url`] |
-//! | a custom engine for another store | [`engine`], [`runtime`], `conformance` |
 //!
 //! # Guarantees
 //! No lease-based lock gives strict mutual exclusion in an asynchronous system, because a process
@@ -76,6 +75,7 @@
 pub mod blocking;
 mod client;
 #[cfg(feature = "conformance")]
+#[doc(hidden)]
 pub mod conformance;
 #[cfg(all(
     any(test, fuzzing),
@@ -93,6 +93,7 @@ mod destination;
 #[cfg(feature = "diagnose")]
 pub mod diagnose;
 mod driver;
+#[doc(hidden)]
 pub mod engine;
 pub mod engines;
 mod error;
@@ -105,6 +106,7 @@ mod lock;
 mod net;
 pub mod observers;
 mod outcome;
+#[doc(hidden)]
 pub mod runtime;
 #[cfg(feature = "_simulation")]
 #[doc(hidden)]

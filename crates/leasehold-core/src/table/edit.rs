@@ -9,8 +9,8 @@
 //! ```
 //!
 //! A store rejects all edits from `UNTIL` on, or once a line was appended with `+`. The next request
-//! then swaps the record, which removes what has expired. Earlier versions skip these fields, and
-//! drop them when they write, which closes the record too.
+//! then swaps the record, which removes what has expired. A write without these fields closes the
+//! record too.
 //!
 //! [`Edit::apply`] is the reference for the Lua script and the SQL statements.
 

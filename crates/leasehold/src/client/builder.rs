@@ -193,7 +193,7 @@ impl ClientBuilder {
         })
     }
 
-    /// Connects with a custom engine, or a built-in one with options that a URL cannot express.
+    /// Connects with the engine that `engine` opens. For the simulator and the tests.
     ///
     /// # Errors
     /// The errors of `engine`, and [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the
@@ -201,6 +201,7 @@ impl ClientBuilder {
     ///
     /// # Cancel safety
     /// Dropping the future closes its connections and leaves nothing in the store.
+    #[doc(hidden)]
     pub async fn connect_with<F>(self, engine: impl FnOnce(Context) -> F) -> Result<Client, Error>
     where
         F: Future<Output = Result<Arc<dyn Engine>, Error>>,

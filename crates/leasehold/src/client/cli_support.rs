@@ -104,9 +104,8 @@ impl Client {
     /// Same as [`Client::mutex`].
     #[doc(hidden)]
     pub fn ticket_mutex(&self, ticket: ClaimId) -> Result<Lock, Error> {
-        // The mutex is named like a notice of an unknown kind, because earlier versions on the same
-        // store already handle such a name correctly: they leave it out of their listings, and
-        // their sweep deletes its record once it is unused.
+        // The mutex is named like a notice of an unknown kind. So listings leave it out, and a sweep
+        // deletes its record once it is unused.
         let name = ResourceName::stored(&format!("{}ticket:{ticket}", ResourceName::NOTICE))?;
         Lock::from_resource(&self.session, name, PermitRequest::MUTEX)
     }

@@ -1,8 +1,8 @@
 //! Per-claim labels, which are stored inside the client info.
 //!
 //! A store keeps each client's [`ClientInfo`] as JSON. Labels are one more field of it,
-//! `"labels":{"SERIAL":"text"}`, which older versions ignore: they show the client's label.
-//! `SERIAL` is the second half of the claim id, in hex. The first half identifies the client.
+//! `"labels":{"SERIAL":"text"}`. `SERIAL` is the second half of the claim id, in hex. The first half
+//! identifies the client.
 //!
 //! Stores describe clients, not claims, and a client for each label would cost a thread and
 //! connections.
@@ -178,15 +178,15 @@ mod tests {
     const CLIENT_JSON: &str = r#"{"host":"h","pid":1,"program":"p","label":"client"}"#;
 
     #[test]
-    fn older_versions_ignore_labels() {
+    fn labels_leave_the_client_info_unchanged() {
         let labels = Labels::default();
         let name = ResourceName::new("a").unwrap();
         labels.insert(&name, ClaimId::new(1, 2), "a \"}\n label".into());
 
         let stored = labels.append_for_resource(&name, CLIENT_JSON).unwrap();
 
-        let parse_as_old = |json| serde_json::from_str::<ClientInfo>(json).unwrap();
-        assert_eq!(parse_as_old(&stored), parse_as_old(CLIENT_JSON));
+        let parse = |json| serde_json::from_str::<ClientInfo>(json).unwrap();
+        assert_eq!(parse(&stored), parse(CLIENT_JSON));
         assert_eq!(stored.lines().count(), 1);
         let client = StoredClient::from_json(stored.as_bytes()).unwrap();
         assert_eq!(

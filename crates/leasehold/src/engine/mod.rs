@@ -1,4 +1,6 @@
 //! The engine contract: [`Engine::send`] takes requests, and events deliver the replies.
+//!
+//! It is public only for the simulator and the tests, and may change in any release.
 
 pub(crate) mod changes;
 mod events;
@@ -27,7 +29,7 @@ pub use crate::runtime::Runtime;
 pub use leasehold_core::{
     Block, Blocker, ClaimId, ClaimOptions, ClaimReply, Confirmation, Grant, Instant, LeaseSpan,
     LeaseTerms, Operation, PermitRequest, ReleaseMode, ReleaseReply, RenewReply, Renewed, ReqNo,
-    ResourceName, Token, access, table,
+    ResourceName, Token,
 };
 
 /// The future of a call that belongs to no claim.

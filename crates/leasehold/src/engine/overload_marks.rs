@@ -1,7 +1,7 @@
 //! Tells monitors which locks may have waiters outside their queue, or behind a shared claim.
 //!
 //! Such waiters write nothing, and a report of their own would add to the overload. So a client marks
-//! the client info that its holders and queued waiters write anyway. Older versions ignore the mark.
+//! the client info that its holders and queued waiters write anyway.
 #![cfg_attr(
     not(feature = "redis"),
     allow(dead_code, reason = "only Redis uses both forms of the mark")

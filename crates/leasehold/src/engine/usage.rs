@@ -1,14 +1,14 @@
 //! Counts of a client's holds, which it reports to monitors inside its client info.
 //!
-//! The report is an extra JSON field, `"usage":{…}`, which older versions ignore. All counts are
-//! cumulative, so a monitor may miss reports.
+//! The report is an extra JSON field, `"usage":{…}`. All counts are cumulative, so a monitor may
+//! miss reports.
 //!
 //! The driver calls `record_hold` whenever a task releases a lock. The Redis engine calls
 //! `update_report` when a report is due, and adds the result to the client info with
 //! `append_report`.
 //!
-//! Clients count because a poll sees at most one hold of a mutex, and no local hand-off. A separate
-//! field of the registry would break earlier releases, which count the fields of that hash.
+//! Clients count because a poll sees at most one hold of a mutex, and no local hand-off. The report
+//! is no field of its own in the registry, whose readers count the fields of that hash.
 #![cfg_attr(
     not(feature = "redis"),
     allow(dead_code, reason = "only Redis has reports")
@@ -35,7 +35,7 @@ const MAX_COUNTED_LOCKS: usize = 1024;
 const REPORT_DELAY: Duration = Duration::from_millis(500);
 
 /// What the clients of a store report about their holds. The counts are lower bounds: a process
-/// that exits omits its last second, and earlier versions report nothing.
+/// that exits omits its last second.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Usage {

@@ -88,6 +88,7 @@ impl MemoryStore {
     }
 
     /// Creates a client of this store.
+    #[doc(hidden)]
     pub fn engine(&self, context: Context) -> Arc<dyn Engine> {
         let Context {
             runtime,

@@ -181,7 +181,7 @@ async fn client_of_vitess_is_warned() {
     assert!(warnings.contains("Vitess is not supported"), "{warnings}");
 }
 
-/// MariaDB drops the table's option, as a table of an earlier release lacks it.
+/// MariaDB drops the table's option, which a stored table may lack.
 #[tokio::test]
 async fn tidb_table_without_a_shared_counter_is_reported() {
     let database = Database::mysql_with(&["--version=8.0.11-TiDB-v8.5.0"]);

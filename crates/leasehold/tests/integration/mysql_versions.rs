@@ -89,7 +89,7 @@ async fn overtaken_batch_replaces_no_holder_with_interleaved_counters() {
     overtake_batch(&Database::mysql_with(&options)).await;
 }
 
-/// A batch of version 0.3.0 can give a row the version that another write has drawn.
+/// A stored row can have the version that another write has drawn.
 async fn draw_current_version(lock_count: usize) {
     let database = Database::mysql();
     let former = Client::connect(&database.url()).await.unwrap();

@@ -186,7 +186,7 @@ fn reject_quoted_etags(contents: &mut BucketState, request: &WebRequest) -> WebR
 async fn locks_work_on_store_that_rejects_quoted_etags() {
     let bucket = FakeBucket::start();
     bucket.set_quirk(reject_quoted_etags);
-    bucket.put_old_marker();
+    bucket.put_marker_without_form();
 
     run_lock_cycle(&bucket.url(), "a").await;
 
@@ -250,9 +250,9 @@ async fn locks_work_if_policy_allows_only_conditional_writes() {
 }
 
 #[tokio::test]
-async fn read_only_user_lists_prefix_probed_by_older_version() {
+async fn read_only_user_lists_prefix_whose_marker_has_no_form() {
     let bucket = FakeBucket::start();
-    bucket.put_old_marker();
+    bucket.put_marker_without_form();
     bucket.set_quirk(|contents, request| match &*request.method {
         "GET" => contents.execute(request),
         _ => status(403),

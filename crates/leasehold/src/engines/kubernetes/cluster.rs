@@ -34,7 +34,7 @@ pub(super) struct Address {
 /// Which lease a lock uses if its name ends in `-` and 16 hexadecimal digits, as hashed names do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LeaseNames {
-    /// The name with a hash appended, as in all earlier versions.
+    /// The name with a hash appended, which is the default.
     Hashed,
     /// Exactly the lock's name, so that another program can share the lease.
     Literal,
@@ -134,9 +134,9 @@ impl Address {
 }
 
 impl Cluster {
-    /// Searches like kubectl, but in a pod prefers the service account to `~/.kube/config`. Earlier
-    /// versions of Leasehold keep their locks in the pod's cluster, and a client that used another
-    /// cluster would not exclude them.
+    /// Searches like kubectl, but in a pod prefers the service account to `~/.kube/config`. Other
+    /// pods keep their locks in the pod's cluster, and a client that used another cluster would not
+    /// exclude them.
     ///
     /// # Errors
     /// `Config` if no cluster is found or a file is invalid.
@@ -327,7 +327,7 @@ fn from_context(address: &Address, context: &ContextEntries<'_>) -> Result<Clust
     let mut cluster = Cluster::new(server, verifier, context.credentials()?)?;
     cluster.namespace = address.namespace_or(namespace).ok_or_else(|| {
         Error::config(
-            "the namespace in the kubeconfig is not a string, or comes from a merge key (<<): write kubernetes://NAMESPACE; releases up to 0.9.0 keep this host's locks in kubernetes://default",
+            "the namespace in the kubeconfig is not a string, or comes from a merge key (<<): write kubernetes://NAMESPACE",
         )
     })?;
     cluster.headers = context.impersonation_headers()?;

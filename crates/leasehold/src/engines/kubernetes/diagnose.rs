@@ -61,8 +61,8 @@ fn check_version(is_supported: bool) -> Finding {
     }
 
     Finding::warning(id, "the server may not record the time of an update", "older than 1.25, or unknown")
-        .means("If another election or an earlier version of Leasehold died while holding a lease, only a client that waits for the full duration acquires it. Earlier versions of Leasehold can take a live holder's lock.")
-        .remedy("Upgrade the cluster, or at least all Leasehold clients.")
+        .means("If another election died while holding a lease, only a client that waits for the full duration acquires it.")
+        .remedy("Upgrade the cluster.")
 }
 
 /// `denied` is the error of the dry run, if that was rejected.

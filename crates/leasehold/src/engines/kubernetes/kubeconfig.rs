@@ -97,8 +97,8 @@ impl<'a> Entry<'a> {
         self.fields[name].as_str().filter(|text| !text.is_empty())
     }
 
-    /// Returns a context's namespace, or `None` if it is no string or comes from a merge key. Earlier
-    /// releases use `default` then, so following it would move the locks during an upgrade.
+    /// Returns a context's namespace, or `None` if it is no string or comes from a merge key. The
+    /// stored locks of such a context may be in `default`, so the URL has to name the namespace.
     fn namespace(self) -> Option<&'a str> {
         let is_merged = self.fields["namespace"].is_badvalue();
         match find_merged(self.fields, "namespace") {

@@ -36,8 +36,7 @@ impl EtagForm {
         PutMode::Update(version)
     }
 
-    /// The content of the marker. Earlier versions only check whether the marker exists, so they
-    /// accept this content too.
+    /// The content of the marker.
     fn marker_content(self) -> &'static str {
         match self {
             EtagForm::Verbatim => "This store has conditional writes.\nIf-Match: verbatim\n",
@@ -81,8 +80,8 @@ impl Probe {
             .0;
 
         match probed {
-            // An earlier version wrote the marker, so the store has conditional writes. This user
-            // may not write, and so cannot test the ETag's form: assume the usual one.
+            // The marker proves that the store has conditional writes, but names no form of ETag.
+            // This user may not write, and so cannot test the form: assume the usual one.
             Err(error) if marker.is_some() && error.kind() == ErrorKind::Permission => {
                 Ok(EtagForm::Verbatim)
             }
@@ -236,8 +235,8 @@ impl Probe {
     }
 }
 
-/// Returns `None` for the marker of an earlier version, whose probe never tested that a correct
-/// condition is accepted.
+/// Returns `None` for a marker that names no form, and so does not prove that a correct condition
+/// is accepted.
 fn parse_marker((_, content): &(UpdateVersion, Vec<u8>)) -> Option<EtagForm> {
     EtagForm::ALL
         .into_iter()

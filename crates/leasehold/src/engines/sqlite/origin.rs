@@ -4,8 +4,8 @@
 //! from another boot cannot be compared with this clock, so this boot notes in the row when it
 //! first saw it, and counts the row's TTL from then. `reboot` may note an earlier time.
 //!
-//! Inside a time namespace, a row names that namespace and uses its clock, because versions up to
-//! 0.6.0 know no other. A [`ClockNote`] lets the boot's other namespaces convert its times.
+//! Inside a time namespace, a row names that namespace and uses its clock. A [`ClockNote`] lets
+//! the boot's other namespaces convert its times.
 
 use super::rows::{Nanos, instant_nanos};
 use crate::runtime::{BootClock, Runtime};
@@ -170,7 +170,7 @@ impl RowOrigin {
     }
 }
 
-/// How far a time namespace is ahead of the host. Earlier versions ignore it in the client info.
+/// How far a time namespace is ahead of the host. It is stored in the client info.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct ClockNote {
     /// A grant copies the client info, possibly to a row of another clock.

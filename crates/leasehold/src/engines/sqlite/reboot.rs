@@ -11,7 +11,7 @@
 //!   then left alone, since it also covers the last writes of a sandbox that was just killed.
 //!
 //! The result is stored as the time at which this boot first saw the row. So it outlasts later
-//! changes of the file, and earlier versions follow it too.
+//! changes of the file, and all clients follow it.
 
 use super::file::with_suffix;
 use super::origin::{LocalClient, RowOrigin};

@@ -24,11 +24,14 @@ pub(super) fn of_writes(version: i32, frees_lock: bool) -> Vec<i32> {
         return versions;
     }
 
-    // Earlier releases would claim a free lock at -1 without a condition, so none is left there.
-    let count = match version {
-        -2 if frees_lock => 3,
-        _ if version % 2 == 0 && !frees_lock => 2,
-        _ => 1,
+    // A claim cannot expect the version `ANY_VERSION`, so a free lock goes on to the next odd one.
+    let would_end_at_any_version = version == ANY_VERSION - 1;
+    let count = if frees_lock && would_end_at_any_version {
+        3
+    } else if version % 2 == 0 && !frees_lock {
+        2
+    } else {
+        1
     };
 
     // The first write's condition holds for the whole transaction.

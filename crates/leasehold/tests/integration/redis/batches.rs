@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 const COUNTER: &str = "leasehold:\u{1}token";
 
-/// The commands that version 0.3.0 needs. This list must never grow.
+/// The commands that users' ACLs allow for locking. A batch must need no other.
 const RELEASED_ACL: &str = "+append +del +eval +evalsha +exists +get +hdel +hexists +hget +hgetall \
     +hlen +hmget +hset +incr +incrby +info +lindex +lrange +lrem +persist +pexpire +pexpireat +pttl \
     +publish +rpush +set +subscribe +time +unsubscribe +zadd +zrange +zrem +zremrangebyscore \
@@ -80,7 +80,7 @@ async fn cycle(client: &Client) -> BTreeSet<Token> {
 }
 
 #[tokio::test]
-async fn batch_needs_only_the_acl_of_earlier_versions() {
+async fn batch_needs_only_the_smallest_acl() {
     let server = RedisServer::start();
     let client = Client::open(&login(&server, &server.url(), RELEASED_ACL)).await;
     server.query::<()>(&["CONFIG", "RESETSTAT"]);
@@ -149,7 +149,7 @@ async fn batch_keeps_the_outcomes_of_its_locks_apart() {
 }
 
 #[tokio::test]
-async fn renewals_share_a_script_under_the_acl_of_earlier_versions() {
+async fn renewals_share_a_script_under_the_smallest_acl() {
     let server = RedisServer::start();
     let client = Client::open(&login(&server, &server.url(), RELEASED_ACL)).await;
     let holds = client.hold_together(40).await;

@@ -250,7 +250,7 @@ fn registry_expires_with_its_longest_ttl() {
         std::thread::sleep(Duration::from_millis(10));
     }
 
-    // A set without an expiry, from an older version, gets one. A longer expiry is never shortened.
+    // A set without an expiry gets one. A longer expiry is never shortened.
     server.query::<()>(&["ZADD", &space.clients(), "1", "0000000000000009"]);
     call_script(&server, &detach(&space, &hold(1, long)));
     write(1);
@@ -352,11 +352,11 @@ async fn usage_report_includes_released_local_queue_holds() {
 }
 
 #[tokio::test]
-async fn a_client_of_an_earlier_version_has_no_report() {
+async fn client_info_without_usage_has_no_report() {
     let server = RedisServer::start();
     let space = Space::new(Space::DEFAULT_PREFIX).unwrap();
     let info = r#"{"host":"h","pid":1,"program":"earlier"}"#;
-    let old_client = ClientRegistry {
+    let client = ClientRegistry {
         client: 7,
         life: Duration::from_secs(600),
         client_info: info,
@@ -371,7 +371,7 @@ async fn a_client_of_an_earlier_version_has_no_report() {
         token: None,
         resource: name("hot"),
     };
-    call_script(&server, &registry(&space, old_client, &[], &[hold]));
+    call_script(&server, &registry(&space, client, &[], &[hold]));
     let client = leasehold::Client::connect(&server.url()).await.unwrap();
 
     let usage = client.snapshot().await.unwrap().usage.unwrap();

@@ -45,8 +45,8 @@ impl BucketOpener<'_> {
         let profile = Profile::find(self.url.get("credentials"), self.url.get("profile"));
         let has = |key| builder.get_config_value(&key).is_some();
         let has_endpoint = has(Key::Endpoint) || has(Key::S3Endpoint);
-        // Earlier versions of Leasehold ignore the profile's endpoint. A client that used it would
-        // lock in another store and not exclude them, so this only warns.
+        // The profile's endpoint is not used: clients with the same URL and without this profile
+        // would lock in another store, and not exclude this one.
         let ignores_endpoint = !has_endpoint && profile.setting("endpoint_url").is_some();
         let warning = ignores_endpoint.then(|| {
             "the AWS profile has an endpoint_url, but the locks are in Amazon S3: to keep them at that endpoint, add ?endpoint= to the URL of every client".to_owned()

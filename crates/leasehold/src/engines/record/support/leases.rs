@@ -405,8 +405,8 @@ mod tests {
     use proptest::prelude::*;
 
     const CLIENTS: usize = 4;
-    /// This client runs an earlier version, which drops the stamps.
-    const OLD_CLIENT: usize = 3;
+    /// This client drops the stamps when it writes.
+    const STAMPLESS_CLIENT: usize = 3;
     const TTL: u64 = 100;
     const ENTRY_TTL: u64 = 75;
     const MS: fn(u64) -> Duration = Duration::from_millis;
@@ -492,7 +492,7 @@ mod tests {
                 self.version += 16;
                 self.text = text::write(&record, now, &ClientLines::new("", ""));
                 self.written = self.now;
-                if client != OLD_CLIENT {
+                if client != STAMPLESS_CLIENT {
                     self.text = leases.add_stamps(&name, &self.text);
                 }
                 if !self.drops_replies {

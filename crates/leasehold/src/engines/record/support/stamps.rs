@@ -10,7 +10,7 @@
 //! ```
 //!
 //! `CLAIM TOKEN NUMBER` is the [`LeaseId`], which changes with each renewal; a waiter's token is
-//! `-`. Earlier versions ignore these lines and drop them on a write, which only delays an expiry.
+//! `-`. A missing line only delays an expiry.
 
 use leasehold_core::table::LeaseId;
 use leasehold_core::{Instant, Token};

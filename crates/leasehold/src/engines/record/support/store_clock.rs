@@ -127,7 +127,7 @@ pub(crate) fn diagnose(
     use crate::finding::Finding;
     let Some(stamp) = stamp else {
         return Finding::warning(id, "the store does not report when it wrote a lock", "no write timestamp")
-            .means("A dead holder's lock goes only to a client that waits for a full TTL. Earlier versions of Leasehold take a live holder's lock.")
+            .means("A dead holder's lock goes only to a client that waits for a full TTL.")
             .remedy("Let the proxy pass the store's response through unchanged.");
     };
 
@@ -146,6 +146,6 @@ pub(crate) fn diagnose(
     }
 
     Finding::warning(id, "a proxy in front of the store has a wrong clock", observed)
-        .means("If it is behind, a dead holder blocks non-blocking acquires that much longer. If it is ahead, earlier versions of Leasehold take a live holder's lock.")
+        .means("If it is behind, a dead holder blocks non-blocking acquires that much longer.")
         .remedy("Synchronize the clocks of the proxy and the store.")
 }

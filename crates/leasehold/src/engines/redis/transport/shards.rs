@@ -8,7 +8,7 @@
 //! part is hashed, so all keys go to one shard.
 //!
 //! A proxy's hash function is unknown, and it may forward `INFO`, so only probes can tell. The
-//! client adds no hash tag by itself, since that would select other locks than older clients use.
+//! client adds no hash tag by itself, since that would select other locks than the URL names.
 
 use super::errors::{CommandError, error_text};
 use crate::error::Error;
@@ -28,7 +28,7 @@ const ESCAPED_IN_PREFIX: &AsciiSet = &CONTROLS
 /// Fails if the probes' replies show a sharded endpoint, or a rejection other than for permissions.
 ///
 /// `min_counter` is the counter before the probes. It never decreases on one server, so a smaller
-/// reply comes from another shard. That reply need not be zero, since older clients may have left a
+/// reply comes from another shard. That reply need not be zero, since another client may have left a
 /// counter there.
 pub(super) fn check_probes(probes: Vec<Reply>, min_counter: u64) -> Result<(), CommandError> {
     probes.into_iter().try_for_each(|reply| match reply {
