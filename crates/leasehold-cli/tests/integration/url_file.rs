@@ -99,13 +99,15 @@ fn run_and_agent_read_pipe_only_once() {
 fn endless_or_huge_input_is_rejected() {
     let dir = TestDir::new();
     let label = "x".repeat(100_000);
+    std::fs::write(dir.path("huge"), "x".repeat(2 << 20)).unwrap();
 
     for (option, value, expected) in [
-        ("--url-file", "/dev/zero", "larger than 1 MiB"),
+        ("--url-file", "huge", "larger than 1 MiB"),
+        ("--url-file", "/dev/zero", "it is not text"),
         (
             "--url",
             "rediss://127.0.0.1:1?ca=/dev/zero",
-            "larger than 32 MiB",
+            "it is not text",
         ),
         ("--label", &label, "at most 4096 bytes"),
     ] {
@@ -125,7 +127,7 @@ fn serve_rejects_endless_files() {
         let output = dir.output(&["serve", "--listen", "127.0.0.1:0", option, "/dev/zero"]);
 
         assert!(
-            code(&output) == 64 && err(&output).contains("larger than"),
+            code(&output) == 64 && err(&output).contains("it is not text"),
             "{output:?}"
         );
     }

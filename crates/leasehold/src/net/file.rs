@@ -1,67 +1,45 @@
 //! Reads user-supplied text files, in the encodings that editors and shells produce.
 
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Cursor, Read, Take};
+use std::io::{self, BufRead, BufReader, Read, Take};
 use std::path::Path;
 
 /// Far larger than any certificate bundle or kubeconfig.
 const MAX_MIB: u64 = 32;
 
-/// Opens a text file, and returns it as UTF-8 without a byte order mark. It may be in UTF-16, which
-/// Windows PowerShell writes.
+/// Opens a text file, and returns it as UTF-8 without a byte order mark. With that mark, it may be in
+/// UTF-16, which Windows PowerShell writes.
 ///
 /// # Errors
-/// Those of the operating system, and one for broken UTF-16. A device such as `/dev/zero` never
-/// ends, so reading more than `max_mib` MiB is an error too.
+/// Those of the operating system. A read also fails at a NUL character, and beyond `max_mib` MiB.
 pub fn open_text(path: &Path, max_mib: u64) -> io::Result<Box<dyn BufRead>> {
-    let file = File::open(path)?.take((max_mib << 20) + 1);
-    let mut reader = BufReader::new(LimitedReader { file, max_mib });
+    let decoded = DecodeReaderBytesBuilder::new()
+        .utf8_passthru(true)
+        .strip_bom(true)
+        .build(File::open(path)?);
 
-    // UTF-16 starts with a byte order mark, or else with ASCII characters whose other byte is zero.
-    let decode_unit = match reader.fill_buf()? {
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, 1..=0x7f, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, 0, 1..=0x7f, ..] => u16::from_be_bytes,
-        start => {
-            let bom_len = if start.starts_with("\u{feff}".as_bytes()) {
-                3
-            } else {
-                0
-            };
-            reader.consume(bom_len);
-            return Ok(Box::new(reader));
-        }
-    };
-
-    let mut bytes = Vec::new();
-    reader.read_to_end(&mut bytes)?;
-    let (pairs, rest) = bytes.as_chunks();
-    let units: Vec<u16> = pairs.iter().copied().map(decode_unit).collect();
-    let text = if rest.is_empty() {
-        String::from_utf16(&units).ok()
-    } else {
-        None
-    };
-    let text = text.ok_or_else(|| io::Error::other("it is not UTF-8 or UTF-16"))?;
-
-    Ok(Box::new(Cursor::new(
-        text.trim_start_matches('\u{feff}').to_owned(),
-    )))
+    let text = decoded.take((max_mib << 20) + 1);
+    Ok(Box::new(BufReader::new(CheckedText { text, max_mib })))
 }
 
-/// A file that fails once it has exceeded its limit.
-struct LimitedReader {
-    file: Take<File>,
+/// Fails once its content has exceeded the limit, or turns out not to be text.
+struct CheckedText<R> {
+    text: Take<R>,
     max_mib: u64,
 }
 
-impl Read for LimitedReader {
+impl<R: Read> Read for CheckedText<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.file.read(buffer)?;
-        if self.file.limit() == 0 {
-            return Err(io::Error::other(format!(
-                "it is larger than {} MiB",
-                self.max_mib
-            )));
+        let count = self.text.read(buffer)?;
+
+        if self.text.limit() == 0 {
+            let message = format!("it is larger than {} MiB", self.max_mib);
+            return Err(io::Error::other(message));
+        }
+        if buffer[..count].contains(&0) {
+            let message = "it is not text: save it as UTF-8, or as UTF-16 with a byte order mark";
+            return Err(io::Error::other(message));
         }
         Ok(count)
     }
@@ -77,4 +55,64 @@ pub(crate) fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
 /// Like [`read`], but returns a string.
 pub(crate) fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&read(path)?).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    const TEXT: &str = "größe = 锁\r\nsecond line\n";
+
+    fn read_bytes(bytes: &[u8]) -> io::Result<String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(file.path(), bytes).unwrap();
+
+        io::read_to_string(open_text(file.path(), 1)?)
+    }
+
+    fn utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(to_bytes).collect()
+    }
+
+    #[test]
+    fn byte_order_mark_selects_the_encoding() {
+        let marked = format!("\u{feff}{TEXT}");
+
+        for bytes in [
+            TEXT.as_bytes().to_vec(),
+            marked.as_bytes().to_vec(),
+            utf16(&marked, u16::to_le_bytes),
+            utf16(&marked, u16::to_be_bytes),
+        ] {
+            assert_eq!(read_bytes(&bytes).unwrap(), TEXT, "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn short_files_are_read_whole() {
+        for text in ["", "a", "ab", "abc"] {
+            assert_eq!(read_bytes(text.as_bytes()).unwrap(), text);
+        }
+    }
+
+    #[test]
+    fn binary_file_and_unmarked_utf16_are_rejected() {
+        for bytes in [b"\x7fELF\x02\x00".to_vec(), utf16(TEXT, u16::to_le_bytes)] {
+            let error = read_bytes(&bytes).unwrap_err().to_string();
+
+            assert!(error.starts_with("it is not text"), "{error}");
+        }
+    }
+
+    #[test]
+    fn file_may_reach_its_limit_but_not_exceed_it() {
+        let mut bytes = vec![b'a'; 1 << 20];
+        assert_eq!(read_bytes(&bytes).unwrap().len(), bytes.len());
+
+        bytes.push(b'a');
+        let error = read_bytes(&bytes).unwrap_err();
+
+        assert_eq!(error.to_string(), "it is larger than 1 MiB");
+    }
 }

@@ -232,18 +232,17 @@ mod tests {
     #[test]
     fn token_file_may_have_bom_crlf_or_utf16() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        for text in [format!("\u{feff}{TOKEN}\r\n"), format!("{TOKEN}\r\n")] {
-            let utf16 =
-                |to_bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(to_bytes).collect();
-            for bytes in [
-                utf16(u16::to_le_bytes),
-                utf16(u16::to_be_bytes),
-                text.clone().into_bytes(),
-            ] {
-                std::fs::write(file.path(), &bytes).unwrap();
+        let marked = format!("\u{feff}{TOKEN}\r\n");
+        let utf16 = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
 
-                assert_eq!(read_token(file.path()).unwrap(), TOKEN, "{bytes:?}");
-            }
+        for bytes in [
+            format!("{TOKEN}\r\n").into_bytes(),
+            marked.into_bytes(),
+            utf16,
+        ] {
+            std::fs::write(file.path(), &bytes).unwrap();
+
+            assert_eq!(read_token(file.path()).unwrap(), TOKEN, "{bytes:?}");
         }
     }
 

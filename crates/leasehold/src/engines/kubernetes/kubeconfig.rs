@@ -39,7 +39,7 @@ impl Kubeconfig {
                 Error::config(message)
             };
             let text = file::read_text(file).map_err(|error| read_error(error.to_string()))?;
-            let parsed = YamlLoader::load_from_str(text.trim_start_matches('\u{feff}'));
+            let parsed = YamlLoader::load_from_str(&text);
             let parsed = parsed.map_err(|error| read_error(error.to_string()))?;
 
             let folder = file.parent().unwrap_or(Path::new("")).to_owned();

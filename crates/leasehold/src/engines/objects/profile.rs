@@ -3,6 +3,7 @@
 use crate::error::Error;
 use crate::net::file;
 use crate::runtime::system::user_paths;
+use configparser::ini::Ini;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 use std::collections::HashMap;
@@ -49,10 +50,10 @@ impl Profile {
         self.settings().remove(name)
     }
 
-    /// Fails with `Config` if neither file has this profile. Otherwise a mistyped name would fall
-    /// back to the host's role.
+    /// Fails with `Config` if a file is malformed, or if neither has this profile. Otherwise a typing
+    /// error would fall back to the host's role.
     pub(super) fn check_exists(&self) -> Result<(), Error> {
-        if self.name == "default" || self.sections().next().is_some() {
+        if !self.sections()?.is_empty() || self.name == "default" {
             return Ok(());
         }
 
@@ -121,51 +122,51 @@ impl Profile {
     }
 
     fn settings(&self) -> HashMap<String, String> {
-        self.sections()
+        let sections = self.sections().unwrap_or_default();
+        sections
+            .into_iter()
             .flatten()
+            .filter_map(|(name, value)| Some((name.to_lowercase(), value?)))
             .filter(|(_, value)| !value.is_empty())
             .collect()
     }
 
     /// Returns this profile's sections of both files; later ones take precedence.
-    fn sections(&self) -> impl Iterator<Item = HashMap<String, String>> {
-        let read = |path: &Path| file::read_text(path).unwrap_or_default();
-        let config = self.config.as_deref().map(read).unwrap_or_default();
-        let sections = [
-            parse_section(&config, &format!("profile {}", self.name)),
+    fn sections(&self) -> Result<Vec<Section>, Error> {
+        let mut sections = Vec::new();
+        if let Some(config) = &self.config {
+            sections.extend(read_section(config, &format!("profile {}", self.name))?);
             if self.name == "default" {
-                parse_section(&config, "default")
-            } else {
-                None
-            },
-            parse_section(&read(&self.credentials), &self.name),
-        ];
-        sections.into_iter().flatten()
+                sections.extend(read_section(config, "default")?);
+            }
+        }
+
+        sections.extend(read_section(&self.credentials, &self.name)?);
+        Ok(sections)
     }
 }
 
-/// Returns the `NAME = VALUE` lines of the section `[wanted]`.
-fn parse_section(text: &str, wanted: &str) -> Option<HashMap<String, String>> {
-    let mut is_wanted = false;
-    let mut exists = false;
-    let mut settings = HashMap::new();
+type Section = HashMap<String, Option<String>>;
 
-    for line in text.lines().map(str::trim) {
-        if let Some(name) = line
-            .strip_prefix('[')
-            .and_then(|line| line.split(']').next())
-        {
-            is_wanted = name
-                .replace('"', "")
-                .split_whitespace()
-                .eq(wanted.split_whitespace());
-            exists |= is_wanted;
-        } else if is_wanted && let Some((name, value)) = line.split_once('=') {
-            settings.insert(name.trim().to_lowercase(), value.trim().to_owned());
-        }
-    }
+/// Returns the section `[wanted]` of a file. A file that cannot be read has none.
+fn read_section(path: &Path, wanted: &str) -> Result<Option<Section>, Error> {
+    let mut parser = Ini::new_cs();
+    // AWS has no comments after a value, and no settings outside of a section.
+    parser.set_inline_comment_symbols(Some(&[]));
+    parser.set_default_section("");
 
-    exists.then_some(settings)
+    let text = file::read_text(path).unwrap_or_default();
+    let sections = parser
+        .read(text)
+        .map_err(|error| Error::config(format!("{} is malformed: {error}", path.display())))?;
+
+    let is_wanted = |name: &str| {
+        name.replace('"', "")
+            .split_whitespace()
+            .eq(wanted.split_whitespace())
+    };
+    let found = sections.into_iter().find(|(name, _)| is_wanted(name));
+    Ok(found.map(|(_, section)| section))
 }
 
 /// Reads the files again for each request: another program may have renewed the credentials.
@@ -228,5 +229,40 @@ mod tests {
             error.contains("\"ci\"") && error.contains("export-credentials"),
             "{error}"
         );
+    }
+
+    fn profile_in(config: &tempfile::NamedTempFile, text: &str, name: &str) -> Profile {
+        fs::write(config.path(), text).unwrap();
+        Profile {
+            credentials: config.path().with_extension("missing"),
+            config: Some(config.path().to_owned()),
+            name: name.to_owned(),
+        }
+    }
+
+    #[test]
+    fn profile_may_be_saved_in_any_form_that_aws_reads() {
+        let config = tempfile::NamedTempFile::new().unwrap();
+
+        for text in [
+            "\u{feff}[profile CI]\r\nRegion = a#b;c\r\n",
+            "; note\n[profile  \"CI\"] # note\nregion=a#b;c\n# region=old",
+            "[profile ci]\nregion=other\n[profile CI]\ns3 =\n  max_queue_size = 5\nregion: a#b;c",
+        ] {
+            let profile = profile_in(&config, text, "CI");
+
+            profile.check_exists().unwrap();
+            assert_eq!(profile.setting("region").unwrap(), "a#b;c", "{text}");
+        }
+    }
+
+    #[test]
+    fn malformed_file_is_named_with_its_line() {
+        let config = tempfile::NamedTempFile::new().unwrap();
+        let profile = profile_in(&config, "[default]\n[profile ci\nregion=a", "default");
+
+        let error = profile.check_exists().unwrap_err().to_string();
+
+        assert!(error.contains("is malformed: line 2"), "{error}");
     }
 }

@@ -13,8 +13,7 @@ pub(super) fn read_json(path: &str) -> Value {
         .is_file()
         .then(|| file::read_text(path).ok())
         .flatten();
-    serde_json::from_str(text.unwrap_or_default().trim_start_matches('\u{feff}'))
-        .unwrap_or_default()
+    serde_json::from_str(&text.unwrap_or_default()).unwrap_or_default()
 }
 
 /// An empty variable counts as unset: pipelines write one for each secret that is missing.

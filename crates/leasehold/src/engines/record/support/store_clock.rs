@@ -126,9 +126,13 @@ pub(crate) fn diagnose(
 ) -> crate::finding::Finding {
     use crate::finding::Finding;
     let Some(stamp) = stamp else {
-        return Finding::warning(id, "the store does not report when it wrote a lock", "no write timestamp")
-            .means("A dead holder's lock goes only to a client that waits for a full TTL.")
-            .remedy("Let the proxy pass the store's response through unchanged.");
+        return Finding::warning(
+            id,
+            "the store does not report when it wrote a lock",
+            "no write timestamp",
+        )
+        .means("A dead holder's lock goes only to a client that waits for a full TTL.")
+        .remedy("Let the proxy pass the store's response through unchanged.");
     };
 
     let ahead = http.server_time().since(stamp);
@@ -145,7 +149,11 @@ pub(crate) fn diagnose(
         return Finding::ok(id, "the store's clock and its Date header agree", observed);
     }
 
-    Finding::warning(id, "a proxy in front of the store has a wrong clock", observed)
-        .means("If it is behind, a dead holder blocks non-blocking acquires that much longer.")
-        .remedy("Synchronize the clocks of the proxy and the store.")
+    Finding::warning(
+        id,
+        "a proxy in front of the store has a wrong clock",
+        observed,
+    )
+    .means("If it is behind, a dead holder blocks non-blocking acquires that much longer.")
+    .remedy("Synchronize the clocks of the proxy and the store.")
 }
