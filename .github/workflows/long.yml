@@ -65,14 +65,13 @@ jobs:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
-          fetch-depth: 0 # the earlier releases are built from the history
-      - name: Restore the binaries of the earlier releases
+          fetch-depth: 0 # the last release is built from the history
+      - name: Restore the binary of the last release
         if: matrix.part == 'mixed_fleet'
         uses: actions/cache@v5
         with:
-          path: target/releases/bin
+          path: target/releases/debug
           key: releases-${{ hashFiles('xtask/src/test/last_release.rs') }}
-          restore-keys: releases-
       - name: Fix the seeds
         if: inputs.seed
         run: printf '%s\n' "LEASEHOLD_SEED=$SEED" "PROPTEST_RNG_SEED=$SEED" >> "$GITHUB_ENV"

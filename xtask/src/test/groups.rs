@@ -252,7 +252,7 @@ const INTEGRATION: &str = "integration";
 /// These tests install a global recorder or subscriber, so each needs its own binary.
 const SEPARATE_BINARIES: [&str; 2] = ["metrics", "tracing"];
 
-/// These tests need the binaries of earlier releases, which take minutes to build (`--long` only).
+/// These tests need the binary of the last release, which takes minutes to build (`--long` only).
 pub const MIXED_FLEET: &str = "mixed_fleet";
 
 /// Simulations with very many clients, which take minutes.

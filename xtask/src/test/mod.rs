@@ -125,7 +125,7 @@ pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
     combinations::check(&binaries)?;
     leave_out(&already_run, &mut binaries, &mut groups);
     if groups.iter().any(|group| group.name == MIXED_FLEET) {
-        last_release::binaries(root)?;
+        last_release::debug_binary(root)?;
     }
     println!("built in {:.0} s", started.elapsed().as_secs_f64());
 

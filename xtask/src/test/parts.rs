@@ -108,7 +108,7 @@ pub const PARTS: [Part; 34] = [
     },
     Part {
         name: "mixed_fleet",
-        description: "each earlier release beside this build",
+        description: "the last release beside this build",
         groups: &["mixed_fleet"],
     },
     Part {

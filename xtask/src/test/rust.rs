@@ -174,7 +174,10 @@ impl GroupRun<'_> {
         command.arg("--exact").current_dir(&binary.package_dir);
         command.env("RUST_TEST_THREADS", self.test_threads().to_string());
         if self.group.name == MIXED_FLEET {
-            command.envs(last_release::binaries(root)?);
+            command.env(
+                last_release::BINARY_VARIABLE,
+                last_release::debug_binary(root)?,
+            );
         }
         if self.setup.long && ["page", "many_locks"].contains(&self.group.name.as_str()) {
             command.env(

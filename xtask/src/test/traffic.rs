@@ -14,7 +14,7 @@ const PROFILE: &str = "measure";
 impl GroupRun<'_> {
     pub(super) fn compare_traffic(&mut self) -> io::Result<Check> {
         let root = self.setup.root;
-        let last_release = last_release::latest_binary(root, PROFILE)?;
+        let last_release = last_release::optimized_binary(root, PROFILE)?;
         let mut build = Command::new(cargo());
         build.args(["build", "--package", "leasehold-cli", "--profile", PROFILE]);
         processes::clear_package_env(&mut build);
@@ -26,7 +26,7 @@ impl GroupRun<'_> {
         compare
             .args(["-B", "-m", "traffic"])
             .env("LEASEHOLD_PROGRAM", program)
-            .env("LEASEHOLD_LAST_RELEASE", last_release)
+            .env(last_release::BINARY_VARIABLE, last_release)
             .current_dir(root.join("suites"));
         let outcome = self.execute_silently(&mut compare)?;
 

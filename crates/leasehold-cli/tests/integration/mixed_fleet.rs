@@ -1,4 +1,4 @@
-//! During an upgrade, processes of an earlier release and of this build take turns on one lock.
+//! During an upgrade, processes of the last release and of this build take turns on one lock.
 
 use crate::support::agent::Agent;
 use crate::support::server::Server;
@@ -21,213 +21,69 @@ const TOTAL_TURNS: usize = 200;
 /// Increments the number in a file. Without a lock, some updates would be lost.
 const INCREMENT: &str = "n=$(cat count); echo $((n + 1)) >count";
 
-/// Defines a release's module, with one test per function. Each is given the release's binary.
-macro_rules! release {
-    ($release:ident in $variable:literal: $($(#[$only:meta])? $test:ident),*) => {
-        mod $release {
-            $($(#[$only])?
-            #[test]
-            #[ignore = "needs an earlier release: cargo xtask test --long mixed_fleet"]
-            fn $test() {
-                super::$test(&std::env::var($variable).expect("`cargo xtask test --long` sets it"));
-            })*
-        }
-    };
-}
-
-release!(v0_1_0_pre in "LEASEHOLD_RELEASE_F572E2C":
-    versions_take_turns_on_redis,
-    versions_take_turns_on_sqlite,
-    versions_take_turns_on_postgres,
-    nested_run_joins_across_versions
-);
-
-release!(v0_1_0 in "LEASEHOLD_RELEASE_BEBB3F0":
-    versions_take_turns_on_redis,
-    versions_take_turns_on_sqlite,
-    versions_take_turns_on_postgres,
-    versions_take_turns_on_etcd,
-    #[cfg(feature = "objects")] versions_take_turns_on_objects,
-    #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
-    nested_run_joins_across_versions,
-    semaphore_keeps_limit_after_old_reader_or_mutex
-);
-
-release!(v0_2_0 in "LEASEHOLD_RELEASE_B25A8772":
-    versions_take_turns_on_redis,
-    versions_take_turns_on_sqlite,
-    versions_take_turns_on_postgres,
-    versions_take_turns_on_mysql,
-    versions_take_turns_on_etcd,
-    #[cfg(feature = "objects")] versions_take_turns_on_objects,
-    #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
-    nested_run_joins_across_versions,
-    semaphore_keeps_limit_after_old_reader_or_mutex
-);
-
-release!(v0_3_0 in "LEASEHOLD_RELEASE_3C8D29FF":
-    versions_take_turns_on_redis,
-    versions_take_turns_on_sqlite,
-    versions_take_turns_on_postgres,
-    versions_take_turns_on_mysql,
-    versions_take_turns_on_etcd,
-    #[cfg(feature = "objects")] versions_take_turns_on_objects,
-    #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
-    nested_run_joins_across_versions,
-    semaphore_keeps_limit_after_old_reader_or_mutex
-);
-
-release!(v0_4_0 in "LEASEHOLD_RELEASE_B395537D":
-    versions_take_turns_on_redis,
-    versions_take_turns_on_sqlite,
-    versions_take_turns_on_postgres,
-    versions_take_turns_on_mysql,
-    versions_take_turns_on_etcd,
-    #[cfg(feature = "objects")] versions_take_turns_on_objects,
-    #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
-    nested_run_joins_across_versions,
-    semaphore_keeps_limit_after_old_reader_or_mutex,
-    ticket_has_one_worker_across_versions
-);
-
-release!(v0_5_0 in "LEASEHOLD_RELEASE_91735851":
-    versions_take_turns_on_redis,
-    versions_take_turns_on_sqlite,
-    versions_take_turns_on_postgres,
-    versions_take_turns_on_mysql,
-    versions_take_turns_on_etcd,
-    #[cfg(feature = "objects")] versions_take_turns_on_objects,
-    #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
-    nested_run_joins_across_versions,
-    semaphore_keeps_limit_after_old_reader_or_mutex,
-    ticket_has_one_worker_across_versions,
-    versions_share_a_busy_semaphore
-);
-
-release!(v0_6_0 in "LEASEHOLD_RELEASE_3511202B":
-    versions_take_turns_on_redis,
-    versions_take_turns_on_sqlite,
-    versions_take_turns_on_postgres,
-    versions_take_turns_on_mysql,
-    versions_take_turns_on_etcd,
-    #[cfg(feature = "objects")] versions_take_turns_on_objects,
-    #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
-    nested_run_joins_across_versions,
-    semaphore_keeps_limit_after_old_reader_or_mutex,
-    ticket_has_one_worker_across_versions,
-    versions_share_a_busy_semaphore,
-    versions_in_one_container_share_its_clock
-);
-
-release!(v0_7_0 in "LEASEHOLD_RELEASE_5A8875E9":
-    versions_take_turns_on_redis,
-    versions_take_turns_on_sqlite,
-    versions_take_turns_on_postgres,
-    versions_take_turns_on_mysql,
-    versions_take_turns_on_etcd,
-    #[cfg(feature = "objects")] versions_take_turns_on_objects,
-    #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
-    nested_run_joins_across_versions,
-    semaphore_keeps_limit_after_old_reader_or_mutex,
-    ticket_has_one_worker_across_versions,
-    versions_share_a_busy_semaphore,
-    versions_in_one_container_share_its_clock
-);
-
-release!(v0_8_0 in "LEASEHOLD_RELEASE_23CE09A3":
-    versions_take_turns_on_redis,
-    versions_take_turns_on_sqlite,
-    versions_take_turns_on_postgres,
-    versions_take_turns_on_mysql,
-    versions_take_turns_on_etcd,
-    #[cfg(feature = "objects")] versions_take_turns_on_objects,
-    #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
-    nested_run_joins_across_versions,
-    semaphore_keeps_limit_after_old_reader_or_mutex,
-    ticket_has_one_worker_across_versions,
-    versions_share_a_busy_semaphore,
-    versions_in_one_container_share_its_clock
-);
-
-release!(v0_9_0 in "LEASEHOLD_RELEASE_B38AF8C6":
-    versions_take_turns_on_redis,
-    versions_take_turns_on_sqlite,
-    versions_take_turns_on_postgres,
-    versions_take_turns_on_mysql,
-    versions_take_turns_on_etcd,
-    #[cfg(feature = "objects")] versions_take_turns_on_objects,
-    #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
-    nested_run_joins_across_versions,
-    semaphore_keeps_limit_after_old_reader_or_mutex,
-    ticket_has_one_worker_across_versions,
-    versions_share_a_busy_semaphore,
-    versions_in_one_container_share_its_clock
-);
-
-release!(v0_10_0 in "LEASEHOLD_RELEASE_E188ECE7":
-    versions_take_turns_on_redis,
-    versions_take_turns_on_sqlite,
-    versions_take_turns_on_postgres,
-    versions_take_turns_on_mysql,
-    versions_take_turns_on_etcd,
-    #[cfg(feature = "objects")] versions_take_turns_on_objects,
-    #[cfg(feature = "kubernetes")] versions_take_turns_on_kubernetes,
-    nested_run_joins_across_versions,
-    semaphore_keeps_limit_after_old_reader_or_mutex,
-    ticket_has_one_worker_across_versions,
-    versions_share_a_busy_semaphore,
-    versions_in_one_container_share_its_clock
-);
-
-fn versions_take_turns_on_redis(old: &str) {
+#[test]
+#[ignore = "needs the last release: cargo xtask test --long mixed_fleet"]
+fn versions_take_turns_on_redis() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
-    take_turns(old, &dir, &server.url());
+    take_turns(&dir, &server.url());
 }
 
-fn versions_take_turns_on_sqlite(old: &str) {
+#[test]
+#[ignore = "needs the last release: cargo xtask test --long mixed_fleet"]
+fn versions_take_turns_on_sqlite() {
     let dir = TestDir::new();
-    take_turns(old, &dir, &dir.url());
+    take_turns(&dir, &dir.url());
 }
 
-fn versions_take_turns_on_postgres(old: &str) {
-    take_turns(old, &TestDir::new(), &PostgresServer::start().url());
+#[test]
+#[ignore = "needs the last release: cargo xtask test --long mixed_fleet"]
+fn versions_take_turns_on_postgres() {
+    take_turns(&TestDir::new(), &PostgresServer::start().url());
 }
 
-fn versions_take_turns_on_mysql(old: &str) {
+#[test]
+#[ignore = "needs the last release: cargo xtask test --long mixed_fleet"]
+fn versions_take_turns_on_mysql() {
     let server = leasehold_testkit::mysql::MysqlServer::start();
     server.query("CREATE DATABASE IF NOT EXISTS leasehold");
-    take_turns(old, &TestDir::new(), &server.url("leasehold"));
+    take_turns(&TestDir::new(), &server.url("leasehold"));
 }
 
-fn versions_take_turns_on_etcd(old: &str) {
+#[test]
+#[ignore = "needs the last release: cargo xtask test --long mixed_fleet"]
+fn versions_take_turns_on_etcd() {
     take_turns(
-        old,
         &TestDir::new(),
         &leasehold_testkit::etcd::EtcdServer::start().url(),
     );
 }
 
+#[test]
 #[cfg(feature = "objects")]
-fn versions_take_turns_on_objects(old: &str) {
+#[ignore = "needs the last release: cargo xtask test --long mixed_fleet"]
+fn versions_take_turns_on_objects() {
     take_turns(
-        old,
         &TestDir::new(),
         &leasehold_testkit::minio::MinioServer::start().url(),
     );
 }
 
+#[test]
 #[cfg(feature = "kubernetes")]
-fn versions_take_turns_on_kubernetes(old: &str) {
+#[ignore = "needs the last release: cargo xtask test --long mixed_fleet"]
+fn versions_take_turns_on_kubernetes() {
     take_turns(
-        old,
         &TestDir::new(),
         &leasehold_testkit::kubernetes::KubeServer::start().url(),
     );
 }
 
 /// When the old version releases the lock, it grants the waiters by its own rules.
-fn semaphore_keeps_limit_after_old_reader_or_mutex(old: &str) {
+#[test]
+#[ignore = "needs the last release: cargo xtask test --long mixed_fleet"]
+fn semaphore_keeps_limit_after_old_reader_or_mutex() {
+    let old: &str = &last_release();
     let sqlite = TestDir::new();
     let server = PostgresServer::start();
     for url in [sqlite.url(), server.url()] {
@@ -279,7 +135,10 @@ fn semaphore_keeps_limit_after_old_reader_or_mutex(old: &str) {
     }
 }
 
-fn versions_share_a_busy_semaphore(old: &str) {
+#[test]
+#[ignore = "needs the last release: cargo xtask test --long mixed_fleet"]
+fn versions_share_a_busy_semaphore() {
+    let old: &str = &last_release();
     let dir = TestDir::new();
     let redis = Server::start(&dir, &[]);
     let postgres = PostgresServer::start();
@@ -291,7 +150,7 @@ fn versions_share_a_busy_semaphore(old: &str) {
         (postgres.url(), postgres.port()),
         (mysql.url("leasehold"), mysql.port()),
     ] {
-        // A longer round trip makes the old client's swaps the likeliest to fail.
+        // A longer round trip makes the old client's writes the likeliest to fail.
         let proxy = Proxy::for_port(port);
         proxy.set_delay(Duration::from_millis(2));
         let distant_url = url.replace(&format!(":{port}"), &format!(":{}", proxy.port()));
@@ -340,7 +199,10 @@ fn share_semaphore(mut old_agent: Agent, new_agents: impl IntoIterator<Item = Ag
     });
 }
 
-fn nested_run_joins_across_versions(old: &str) {
+#[test]
+#[ignore = "needs the last release: cargo xtask test --long mixed_fleet"]
+fn nested_run_joins_across_versions() {
+    let old: &str = &last_release();
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
 
@@ -359,7 +221,10 @@ fn nested_run_joins_across_versions(old: &str) {
     }
 }
 
-fn versions_in_one_container_share_its_clock(old: &str) {
+#[test]
+#[ignore = "needs the last release: cargo xtask test --long mixed_fleet"]
+fn versions_in_one_container_share_its_clock() {
+    let old: &str = &last_release();
     const SCRIPT: &str = r#"eval "$("$0" acquire job)" && "$1" renew job --claim "$claim""#;
     Tool::UserNamespaces.require();
 
@@ -376,7 +241,10 @@ fn versions_in_one_container_share_its_clock(old: &str) {
     }
 }
 
-fn ticket_has_one_worker_across_versions(old: &str) {
+#[test]
+#[ignore = "needs the last release: cargo xtask test --long mixed_fleet"]
+fn ticket_has_one_worker_across_versions() {
+    let old: &str = &last_release();
     const HOUR_MS: u64 = 3_600_000;
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
@@ -397,12 +265,18 @@ fn ticket_has_one_worker_across_versions(old: &str) {
     }
 }
 
-fn take_turns(old: &str, dir: &TestDir, url: &str) {
+/// Returns the path of the last release's binary.
+fn last_release() -> String {
+    std::env::var("LEASEHOLD_LAST_RELEASE").expect("`cargo xtask test --long` sets it")
+}
+
+fn take_turns(dir: &TestDir, url: &str) {
+    let old = last_release();
     std::fs::write(dir.path("count"), "0").unwrap();
     let total = &AtomicUsize::new(0);
 
     let turns = thread::scope(|scope| {
-        let binaries = [old, NEW_BINARY];
+        let binaries = [old.as_str(), NEW_BINARY];
         let workers = binaries.map(|program| {
             [(); WORKERS_PER_VERSION]
                 .map(|()| scope.spawn(move || run_worker(program, dir, url, total)))

@@ -1,4 +1,4 @@
-//! An agent, and a client's connection to it in the current protocol.
+//! An agent, and a client's connection to it.
 
 use super::{Process, STEP_TIMEOUT, TestDir, wait_for};
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ impl Agent {
         Agent::start_program(env!("CARGO_BIN_EXE_leasehold"), dir, url)
     }
 
-    /// Starts the agent of another binary, such as an earlier release.
+    /// Starts the agent of another binary, such as the last release.
     pub fn start_program(program: &str, dir: &TestDir, url: &str) -> Agent {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!("agent{}", COUNT.fetch_add(1, Ordering::Relaxed));
