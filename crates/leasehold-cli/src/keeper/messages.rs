@@ -1,7 +1,7 @@
 //! The messages between `leasehold` and its keeper: first the setup, then requests and events.
 //!
 //! The binary may be replaced while `run` is running, so the keeper may be of another version. The
-//! JSON names are therefore fixed, and `rename` keeps those of earlier versions.
+//! JSON names are therefore fixed, and `rename` separates them from the names of the fields.
 
 use super::kill_rules::KillTimes;
 use crate::store::Store;

@@ -22,17 +22,19 @@ const MAX_VARIABLE_LEN: usize = 131_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A lock that an outer run holds: an entry of `LEASEHOLD_HELD`.
+///
+/// An inner run may be of another version, so the JSON names are fixed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OuterLock {
     pub name: String,
     /// The store, as [`encode_store`] formats it.
     pub store: String,
-    /// The store's [`Store::context_hash`]. `None` from earlier versions.
+    /// The store's [`Store::context_hash`].
     #[serde(rename = "place")]
-    pub context_hash: Option<String>,
-    /// The store's [`Store::exact_fingerprint`]. `None` from earlier versions.
+    pub context_hash: String,
+    /// The store's [`Store::exact_fingerprint`].
     #[serde(rename = "exact")]
-    pub exact_fingerprint: Option<String>,
+    pub exact_fingerprint: String,
     pub claim: String,
     /// The grant's token.
     pub token: u64,
@@ -50,26 +52,13 @@ impl OuterLock {
             .map(|(_, permits)| permits.parse().unwrap_or(1))
     }
 
-    /// Returns a second entry for an inner run of 0.1.0-pre (commit `f572e2c`), if it
-    /// would miss this one. That release hashes the URL as written, and supports only exclusive
-    /// holds.
-    pub fn legacy_entry(self, store: &Store) -> Option<OuterLock> {
-        let store = store.literal_fingerprint();
-        (self.partial_permits().is_none() && self.store != store)
-            .then_some(OuterLock { store, ..self })
-    }
-
-    /// Returns true if the lock is in `store`, as far as the outer run's version can tell.
+    /// Returns true if the lock is in `store`.
     fn is_in(&self, store: &Store) -> bool {
         let fingerprint = self.store.split('/').next().unwrap_or_default();
-        let agrees = |held: &Option<String>, own: String| match held {
-            Some(held) => *held == own,
-            None => true,
-        };
 
-        (fingerprint == store.fingerprint() || fingerprint == store.literal_fingerprint())
-            && agrees(&self.context_hash, store.context_hash())
-            && agrees(&self.exact_fingerprint, store.exact_fingerprint())
+        fingerprint == store.fingerprint()
+            && self.context_hash == store.context_hash()
+            && self.exact_fingerprint == store.exact_fingerprint()
     }
 
     /// Returns true if this hold includes the `wanted` permits, where `None` means all.
@@ -80,8 +69,6 @@ impl OuterLock {
 }
 
 /// Returns the store's fingerprint, followed by the number of permits unless the hold is exclusive.
-/// Earlier versions would treat a partial hold as exclusive; the suffix makes them see another
-/// store, so they wait.
 pub fn encode_store(store: &Store, partial_permits: Option<u32>) -> String {
     let permits = partial_permits.map_or(String::new(), |permits| format!("/{permits}"));
     store.fingerprint() + &permits
@@ -237,8 +224,8 @@ mod tests {
         let held = OuterLock {
             name: "a \"b\"".into(),
             store: "s".into(),
-            context_hash: None,
-            exact_fingerprint: None,
+            context_hash: "p".into(),
+            exact_fingerprint: "e".into(),
             claim: "c".into(),
             token: 7,
             ttl_ms: 30_000,
@@ -252,12 +239,13 @@ mod tests {
     }
 
     #[test]
-    fn entry_of_earlier_version_names_its_store() {
+    fn entry_matches_only_its_own_store() {
         let store = Store::from_url("postgres://h/app?user=me@corp");
         let entry = serde_json::json!({
             "name": "a",
             "store": store.fingerprint(),
             "place": store.context_hash(),
+            "exact": store.exact_fingerprint(),
             "claim": "c",
             "token": 7,
             "ttl_ms": 30_000,
@@ -268,6 +256,7 @@ mod tests {
 
         assert!(held.is_in(&store));
         assert!(!held.is_in(&Store::from_url("postgres://other/app")));
+        assert!(!held.is_in(&Store::from_url("postgres://other/app?user=me@corp")));
     }
 
     #[test]
@@ -275,8 +264,8 @@ mod tests {
         let held = |permits| OuterLock {
             name: "a".into(),
             store: encode_store(&Store::from_url("redis://h"), permits),
-            context_hash: None,
-            exact_fingerprint: None,
+            context_hash: "p".into(),
+            exact_fingerprint: "e".into(),
             claim: "c".into(),
             token: 7,
             ttl_ms: 30_000,

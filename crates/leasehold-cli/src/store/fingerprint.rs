@@ -12,8 +12,8 @@ impl Store {
         stable_hash(&Url::parse(&canonical_url(&self.url)).identity())
     }
 
-    /// Returns a hash of the whole URL but its login. [`Store::fingerprint`] has to match that of
-    /// earlier releases, which also drop all text before an `@` in the path or in an option. So
+    /// Returns a hash of the whole URL but its login. [`Store::fingerprint`] is stored in tickets,
+    /// so it cannot change, and it drops all text before an `@` in the path or in an option. So
     /// `postgres://one/app?user=me@corp` and `postgres://two/app?user=me@corp` share it.
     pub fn exact_fingerprint(&self) -> String {
         let url = canonical_url(&self.url);
@@ -23,12 +23,6 @@ impl Store {
             url
         };
         stable_hash(&Url::parse(&url).identity())
-    }
-
-    /// Returns the fingerprint as 0.1.0-pre (commit `f572e2c`) computes it, from the URL
-    /// as written. A nested run needs it to recognize an outer run of that release.
-    pub fn literal_fingerprint(&self) -> String {
-        stable_hash(&Url::parse(&canonical_url(&self.url)).literal_identity())
     }
 
     /// Hashes what the fingerprint omits although it selects the store: the user, if that names the

@@ -326,32 +326,3 @@ fn stale_or_invalid_held_variable_is_ignored() {
         assert!(started.elapsed() < Duration::from_secs(5));
     }
 }
-
-/// An inner run of 0.1.0-pre looks for the FNV-1a hash of the literal URL.
-#[test]
-#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn held_variable_has_url_hash_of_earlier_release() {
-    let dir = TestDir::new();
-    let server = crate::support::server::Server::start(&dir, &[]);
-    let url = server.url();
-    let hash = url.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    });
-    let is_found = |options: &[&str]| {
-        let args = [
-            &["run", "a", "--url", &url],
-            options,
-            &["--", "printenv", "LEASEHOLD_HELD"],
-        ];
-        let output = dir.output(&args.concat());
-        let held: Vec<serde_json::Value> = serde_json::from_slice(&output.stdout).unwrap();
-        held.iter()
-            .any(|lock| lock["name"] == "a" && lock["store"] == format!("{hash:016x}"))
-    };
-
-    assert!(is_found(&[]));
-    assert!(
-        !is_found(&["--shared"]),
-        "it would mistake a shared hold for an exclusive one"
-    );
-}

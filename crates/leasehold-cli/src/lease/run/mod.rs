@@ -237,8 +237,8 @@ fn command_env(plan: &RunPlan, store: &Store, set: &LeaseSet) -> Vec<(String, St
     let entry = |lease: &Lease| OuterLock {
         name: lease.name.clone(),
         store: nested::encode_store(store, lease.partial_permits),
-        context_hash: Some(store.context_hash()),
-        exact_fingerprint: Some(store.exact_fingerprint()),
+        context_hash: store.context_hash(),
+        exact_fingerprint: store.exact_fingerprint(),
         claim: lease.claim.clone(),
         token: lease.token,
         ttl_ms: millis(lease.ttl),
@@ -249,11 +249,6 @@ fn command_env(plan: &RunPlan, store: &Store, set: &LeaseSet) -> Vec<(String, St
     let is_new = |lease: &&Lease| !matches!(lease.source, LeaseSource::Outer(_));
     let mut held = nested::outer_locks().to_vec();
     held.extend(set.iter().filter(is_new).map(entry));
-    // The earliest release needs a second entry to recognize this run. It is added only for a
-    // single name: with several, the list must keep exactly one entry for each.
-    if plan.names.len() == 1 && is_new(&set.first()) {
-        held.extend(entry(set.first()).legacy_entry(store));
-    }
 
     let mut variables = nested::encode_variables(&held);
     variables.extend([
