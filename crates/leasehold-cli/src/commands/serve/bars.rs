@@ -15,13 +15,12 @@ pub struct ClaimBar {
     /// When it ended or, if it is ongoing, when its lease expires unless renewed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<u64>,
-    /// How it ended. Version 0.1 cannot read [`ClaimEnd::Unknown`] from a history file, so that is
-    /// stored as [`ClaimEnd::Gone`].
+    /// How it ended.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end: Option<ClaimEnd>,
-    /// How a hold ended: like `end`, but it can be `Unknown`. `None` for a wait.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub outcome: Option<ClaimEnd>,
+    /// A history file may have a hold's ending here, which then overrides `end`.
+    #[serde(skip_serializing)]
+    outcome: Option<ClaimEnd>,
     /// Why a hold was lost, or why its ending is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<EndCause>,
@@ -89,13 +88,13 @@ impl ClaimBar {
 
     /// Records how the claim ended.
     pub fn set_ending(&mut self, Ending { end, cause }: Ending) {
-        self.end = Some(if end == ClaimEnd::Unknown {
-            ClaimEnd::Gone
-        } else {
-            end
-        });
-        self.outcome = (self.role == ClaimRole::Holds).then_some(end);
+        self.end = Some(end);
         self.cause = cause;
+    }
+
+    /// Completes a bar that was read from a history file.
+    pub fn apply_stored_outcome(&mut self) {
+        self.end = self.outcome.take().or(self.end);
     }
 
     /// Returns true for a hold that was lost or revoked.

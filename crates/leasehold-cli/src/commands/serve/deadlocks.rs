@@ -66,8 +66,7 @@ impl DeadlockDetector {
         let mut blocked: HashMap<_, _> = posters.map(|(_, id)| (id, vec![id])).collect();
 
         for (notice, id) in notices {
-            // `Inside` counts only together with `Blocked`. Earlier versions post it alone, even
-            // for a run in the background, which blocks no outer run.
+            // `Inside` counts only together with `Blocked`, which a run publishes last.
             if let (Notice::Inside(outer), Some(clients)) = (notice, blocked.get_mut(&id)) {
                 clients.push(outer.client());
             }

@@ -20,13 +20,13 @@ use std::time::Duration;
 /// Only this user may read which process held which lock.
 const FILE_MODE: u32 = 0o600;
 
-/// The file format. Version 0.1 skips unknown fields but rejects unknown incident kinds, so those
-/// are in `other_troubles`.
+/// The file format.
 #[derive(Serialize, Deserialize)]
 struct StoredHistory<'r> {
     locks: Cow<'r, HashMap<String, VecDeque<ClaimBar>>>,
     troubles: Vec<Incident>,
-    #[serde(default)]
+    /// A file may have some of its incidents here instead.
+    #[serde(default, skip_serializing)]
     other_troubles: Vec<Incident>,
     #[serde(default)]
     samples: Samples,
@@ -73,6 +73,9 @@ impl HistoryFile {
         let mut data: StoredHistory = serde_json::from_slice(&json)
             .map_err(|error| invalid(format!("not a Leasehold history file ({error})")))?;
         data.troubles.append(&mut data.other_troubles);
+        for bar in data.locks.to_mut().values_mut().flatten() {
+            bar.apply_stored_outcome();
+        }
 
         let outage = data
             .troubles
@@ -107,8 +110,7 @@ impl HistoryFile {
 
     /// Returns the content of the file for `records`.
     pub fn serialize(records: &Records) -> Vec<u8> {
-        let incidents = records.incidents.sorted().into_iter().cloned();
-        let (troubles, other_troubles) = incidents.partition(|incident| incident.kind.is_in_v0_1());
+        let troubles = records.incidents.sorted().into_iter().cloned().collect();
         let locks = Cow::Borrowed(&records.history.locks);
         let samples = records.samples.clone();
         let open_holds = records.open_holds();
@@ -116,7 +118,7 @@ impl HistoryFile {
         let stored = StoredHistory {
             locks,
             troubles,
-            other_troubles,
+            other_troubles: Vec::new(),
             samples,
             open_holds,
         };

@@ -49,12 +49,6 @@ pub enum IncidentKind {
 }
 
 impl IncidentKind {
-    /// Returns true if version 0.1 can read this kind from a history file.
-    pub fn is_in_v0_1(self) -> bool {
-        use IncidentKind::*;
-        matches!(self, StoreDown | Lost | SlowHandOver | HeldLong | ManyWait)
-    }
-
     /// Returns true for the ending of a hold, which has no duration.
     pub fn is_instant(self) -> bool {
         use IncidentKind::*;

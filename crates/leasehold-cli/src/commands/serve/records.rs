@@ -350,10 +350,8 @@ impl Records {
 
     /// Counts a hold that was not certainly released, and records its incident.
     fn record_ending(&mut self, now: Duration, name: String, bar: &ClaimBar) {
-        // An `Ending` says how a hold ended (`end`) and why (`cause`). A bar has the former in
-        // `outcome`: its own `end` is for older history files, and cannot say "unknown".
         let ending = Ending {
-            end: bar.outcome.unwrap_or(ClaimEnd::Unknown),
+            end: bar.end.unwrap_or(ClaimEnd::Unknown),
             cause: bar.cause,
         };
         match self.endings.iter_mut().find(|(known, _)| *known == ending) {
@@ -711,7 +709,7 @@ mod tests {
                 notices,
                 ..Snapshot::default()
             });
-            let outcomes = Vec::from_iter(records.history.bars("a").filter_map(|bar| bar.outcome));
+            let outcomes = Vec::from_iter(records.history.bars("a").filter_map(|bar| bar.end));
             (outcomes, incidents(&records))
         };
         let notices = [Notice::Lost, Notice::Revoked].map(|notice| notice(ClaimId::new(1, 1)));

@@ -4,8 +4,8 @@
 
 /**
  * A hold or a wait. Times are milliseconds since 1970.
- * @typedef {{role: "holds" | "waits", from: number, to?: number, end?: "released" | "lost" | "revoked" | "granted" | "gone",
- *   outcome?: "released" | "lost" | "revoked" | "unknown", cause?: "expired" | "outage" | "data_loss" | "crashed" | "reported",
+ * @typedef {{role: "holds" | "waits", from: number, to?: number, end?: "released" | "lost" | "revoked" | "unknown" | "granted" | "gone",
+ *   cause?: "expired" | "outage" | "data_loss" | "crashed" | "reported",
  *   state: string, claim?: string, token?: string, permits?: number, host?: string, pid?: number, program?: string,
  *   label?: string, foreign?: string, is_overdue?: boolean}} Bar
  */

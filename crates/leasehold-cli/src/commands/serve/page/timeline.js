@@ -86,7 +86,7 @@ export function drawTimeline(bars, outages, now, [all, long]) {
     for (const bar of own) {
       // A store does not record when a cooldown began, so one bar covers the hold and its cooldown.
       const hasCooldown = bar.state === "cooldown";
-      const element = piece(`bar ${hasCooldown ? "cooldown" : bar.role} ${bar.outcome ?? bar.end ?? ""}`, bar.from, end(bar, now));
+      const element = piece(`bar ${hasCooldown ? "cooldown" : bar.role} ${bar.end ?? ""}`, bar.from, end(bar, now));
       const activity = hasCooldown ? "Hold and cooldown" : bar.role === "holds" ? "Held" : "Waited";
       element.title = `${activity} from ${clock(bar.from)} to ${bar.end ? clock(end(bar, now)) : "now"}`;
       track.append(element);
@@ -107,7 +107,7 @@ export function drawTimeline(bars, outages, now, [all, long]) {
  * @param {number} now
  */
 function outcome(bar, now) {
-  const ending = bar.outcome ?? bar.end;
+  const ending = bar.end;
   if (!ending) return [bar.role === "holds" ? stateBadge(bar) : badge("Waiting", "amber")];
   if (ending === "released" && now - end(bar, now) < UNSETTLED) return [badge("Ended", "gray")];
   const [label, tone, meaning] = ENDS[ending];
