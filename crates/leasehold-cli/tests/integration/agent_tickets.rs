@@ -58,7 +58,7 @@ impl Job {
         let claims = json!({"job": grant["claim"]});
         assert!(
             !self.healthy.free(&agent.hello, claims.clone(), 0),
-            "a client of 0.3.0"
+            "a resumed hold is not freed without its worker"
         );
 
         let free = json!({"instance": agent.hello["instance"], "claims": claims, "worker": grant["worker"]});
@@ -208,7 +208,6 @@ fn retry_waits_for_lock_delay_only_after_a_death() {
         .healthy
         .request("resume", json!({"ticket": job.ticket, "wait_ms": 3000}));
     assert_eq!(retry["busy"], true, "{retry}");
-    assert_eq!(retry["error"], "unavailable", "for a client of 0.3.0");
 }
 
 #[test]

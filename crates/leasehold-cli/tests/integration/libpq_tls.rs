@@ -191,7 +191,7 @@ fn minimum_protocol_version_works_as_in_psql() {
     ]);
 }
 
-/// These URLs behave as in earlier releases. `SSL_CERT_FILE` replaces the system's roots.
+/// Following psql would change the TLS of these URLs. `SSL_CERT_FILE` replaces the system's roots.
 #[test]
 fn url_keeps_its_meaning_where_psql_differs() {
     let env = TestEnv::with_tls(&[]);

@@ -21,7 +21,7 @@ impl MismatchQueue {
     }
 
     /// Takes the mismatches for the response to an `acquire`. They are not notifications, because
-    /// an older client ignores an unknown field but closes its connection on an unknown message.
+    /// a client must ignore an unknown field, but may close its connection on an unknown message.
     pub fn drain(&self) -> Vec<CapacityMismatch> {
         self.0.try_iter().collect()
     }

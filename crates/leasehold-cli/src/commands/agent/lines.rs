@@ -36,10 +36,7 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
     }
 
     /// Returns the next request and its id, or `None` once the client has closed the connection.
-    pub async fn next(
-        &mut self,
-        protocol_version: u64,
-    ) -> Option<Result<(u64, AgentRequest), ParseError>> {
+    pub async fn next(&mut self) -> Option<Result<(u64, AgentRequest), ParseError>> {
         loop {
             self.line.clear();
             self.line.shrink_to(RETAINED_CAPACITY);
@@ -57,7 +54,7 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
             let was_skipping = std::mem::replace(&mut self.is_skipping, !is_complete);
             match (was_skipping, is_complete) {
                 (true, _) => {}
-                (false, true) => return Some(requests::parse(&self.line, protocol_version)),
+                (false, true) => return Some(requests::parse(&self.line)),
                 (false, false) => {
                     let message = "the request is longer than 1 MiB (1048576 bytes): \
                                    use shorter names, or fewer at once";

@@ -15,10 +15,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// The newest protocol version that this agent supports. It supports all earlier ones too.
+/// The protocol version that this agent speaks.
 pub const VERSION: u64 = 2;
 
-/// How many locks one `acquire` may request, since version 2.
+/// How many locks one `acquire` may request.
 const MAX_NAMES: usize = 10_000;
 
 /// A request of a client.
@@ -64,7 +64,7 @@ pub struct HelloRequest {
     pub url: Option<String>,
     /// The database that serves locks while the store is down.
     pub fallback: Option<String>,
-    /// True to use no fallback, even if the agent has one. Older agents ignore this.
+    /// True to use no fallback, even if the agent has one.
     pub no_fallback: bool,
     /// The client's label for `leasehold list`.
     pub label: Option<String>,
@@ -178,13 +178,6 @@ pub struct CheckRequest {
     pub extended_ttl_ms: Option<u64>,
 }
 
-/// A `check` of protocol version 1, which ignores `min_hold_ms` like any other unknown field.
-#[derive(Deserialize)]
-struct CheckRequestV1 {
-    hold: u64,
-    max_hold_ms: Option<u64>,
-}
-
 /// A request about a hold.
 #[derive(Debug, Deserialize)]
 pub struct HoldRef {
@@ -262,7 +255,7 @@ pub struct ParseError {
     pub code: Option<ErrorCode>,
 }
 
-/// Parses a line according to protocol `version`. Returns the id and the request.
+/// Parses a line. Returns the id and the request.
 ///
 /// The line is parsed twice: first for `id`, `do` and the names of the other fields, then into the
 /// request's type. A serde enum tagged by `do` would copy the line into a tree, which takes several
@@ -270,16 +263,16 @@ pub struct ParseError {
 ///
 /// # Errors
 /// Invalid JSON, an unknown request, or a field that is missing, unknown or of the wrong type.
-pub fn parse(line: &[u8], version: u64) -> Result<(u64, AgentRequest), ParseError> {
+pub fn parse(line: &[u8]) -> Result<(u64, AgentRequest), ParseError> {
     let mut head = RequestHead::default();
     head.read(line).map_err(|error| head.reject(error, None))?;
 
     let id = head
         .id
         .ok_or_else(|| head.reject(de::Error::missing_field("id"), None))?;
-    let verb = head.known_verb(version)?;
+    let verb = head.known_verb()?;
     let request = verb
-        .parse_body(line, version)
+        .parse_body(line)
         .map_err(|error| head.reject(error, None))?;
     Ok((id, request))
 }
@@ -311,13 +304,6 @@ enum AgentVerb {
     Credentials,
 }
 
-/// The fields of `acquire` in version 1 of the protocol, which gets no new ones.
-#[rustfmt::skip]
-const VERSION_1_ACQUIRE_FIELDS: [&str; 12] = [
-    "name", "names", "permits", "shared", "ttl_ms", "wait_ms", "max_hold_ms", "min_hold_ms",
-    "lock_delay_ms", "silence_ms", "replicas", "fsync",
-];
-
 /// The fields of `acquire`.
 #[rustfmt::skip]
 const ACQUIRE_FIELDS: [&str; 15] = [
@@ -327,44 +313,33 @@ const ACQUIRE_FIELDS: [&str; 15] = [
 
 impl AgentVerb {
     /// Returns the fields that a request may have besides `id` and `do`; `None` allows any.
-    fn allowed_fields(self, version: u64) -> Option<&'static [&'static str]> {
-        Some(match (self, version) {
-            (AgentVerb::Acquire, 1) => &VERSION_1_ACQUIRE_FIELDS,
-            (AgentVerb::Hello, _) | (_, 1) => return None,
-            (AgentVerb::Acquire, _) => &ACQUIRE_FIELDS,
-            (AgentVerb::Check, _) => &[
+    fn allowed_fields(self) -> Option<&'static [&'static str]> {
+        Some(match self {
+            AgentVerb::Hello => return None,
+            AgentVerb::Acquire => &ACQUIRE_FIELDS,
+            AgentVerb::Check => &[
                 "hold",
                 "max_hold_ms",
                 "min_hold_ms",
                 "keep_when_stopped",
                 "extended_ttl_ms",
             ],
-            (AgentVerb::Downgrade, _) => &["hold"],
-            (AgentVerb::Release, _) => &["hold", "done"],
-            (AgentVerb::Detach, _) => &["hold", "ttl_ms"],
-            (AgentVerb::Resume, _) => &["ticket", "wait_ms", "keep_on_failure"],
-            (AgentVerb::Free, _) => &["instance", "claims", "worker", "min_hold_ms"],
-            (AgentVerb::List, _) => &[],
-            (AgentVerb::Inspect | AgentVerb::Watch | AgentVerb::Revoke, _) => &["name"],
-            (AgentVerb::Resize, _) => &["name", "permits"],
-            (AgentVerb::Credentials, _) => &["user", "password", "url", "wait"],
+            AgentVerb::Downgrade => &["hold"],
+            AgentVerb::Release => &["hold", "done"],
+            AgentVerb::Detach => &["hold", "ttl_ms"],
+            AgentVerb::Resume => &["ticket", "wait_ms", "keep_on_failure"],
+            AgentVerb::Free => &["instance", "claims", "worker", "min_hold_ms"],
+            AgentVerb::List => &[],
+            AgentVerb::Inspect | AgentVerb::Watch | AgentVerb::Revoke => &["name"],
+            AgentVerb::Resize => &["name", "permits"],
+            AgentVerb::Credentials => &["user", "password", "url", "wait"],
         })
     }
 
-    fn parse_body(self, line: &[u8], version: u64) -> serde_json::Result<AgentRequest> {
+    fn parse_body(self, line: &[u8]) -> serde_json::Result<AgentRequest> {
         Ok(match self {
             AgentVerb::Hello => AgentRequest::Hello(serde_json::from_slice(line)?),
             AgentVerb::Acquire => AgentRequest::Acquire(serde_json::from_slice(line)?),
-            AgentVerb::Check if version == 1 => {
-                let CheckRequestV1 { hold, max_hold_ms } = serde_json::from_slice(line)?;
-                AgentRequest::Check(CheckRequest {
-                    hold,
-                    max_hold_ms,
-                    min_hold_ms: None,
-                    keep_when_stopped: false,
-                    extended_ttl_ms: None,
-                })
-            }
             AgentVerb::Check => AgentRequest::Check(serde_json::from_slice(line)?),
             AgentVerb::Downgrade => AgentRequest::Downgrade(serde_json::from_slice(line)?),
             AgentVerb::Release => AgentRequest::Release(serde_json::from_slice(line)?),
@@ -402,7 +377,7 @@ impl<'a> RequestHead<'a> {
     }
 
     /// Returns the verb, if this agent knows it and all fields of the request.
-    fn known_verb(&self, version: u64) -> Result<AgentVerb, ParseError> {
+    fn known_verb(&self) -> Result<AgentVerb, ParseError> {
         let Some(JsonStr(verb)) = &self.verb else {
             return Err(self.reject(de::Error::missing_field("do"), None));
         };
@@ -410,7 +385,7 @@ impl<'a> RequestHead<'a> {
             .map_err(|error| self.reject(error, Some(ErrorCode::UnknownOp)))?;
 
         // An ignored field could be a misspelled option, or one that only a newer agent enforces.
-        if let Some(allowed) = verb.allowed_fields(version)
+        if let Some(allowed) = verb.allowed_fields()
             && let Some(JsonStr(unknown)) = self
                 .fields
                 .iter()
@@ -472,7 +447,7 @@ impl AcquireRequest {
     ///
     /// # Errors
     /// The options contradict each other, there are too many names, or a pool is invalid.
-    pub fn validate(&self, version: u64) -> Result<(), Error> {
+    pub fn validate(&self) -> Result<(), Error> {
         let is_set = !self.names.is_empty();
         let has_permits = self.permits.is_some();
         if let Some(members) = &self.members {
@@ -483,28 +458,26 @@ impl AcquireRequest {
             return LockPool::member_names(&self.name, members).map(drop);
         }
 
-        let msg = match version {
-            1 if is_set && (has_permits || self.shared.is_some()) => {
-                "several locks at once are mutexes: leave permits and shared out".into()
-            }
-            _ if has_permits && self.shared.is_some() => {
-                "a lock can have permits or readers, not both".into()
-            }
-            1 => return Ok(()),
-            _ if is_set && has_permits => {
-                "several locks at once are mutexes or read-write locks: leave permits out".into()
-            }
-            _ if is_set && !self.name.is_empty() => "write name or names, not both".into(),
-            _ if self.names.len() > MAX_NAMES => {
-                format!(
-                    "an acquire can have at most {MAX_NAMES} names, got {}",
-                    self.names.len()
-                )
-            }
-            _ => return Ok(()),
-        };
+        if has_permits && self.shared.is_some() {
+            return Err(Error::config(
+                "a lock can have permits or readers, not both",
+            ));
+        }
+        if is_set && has_permits {
+            let msg = "several locks at once are mutexes or read-write locks: leave permits out";
+            return Err(Error::config(msg));
+        }
+        if is_set && !self.name.is_empty() {
+            return Err(Error::config("write name or names, not both"));
+        }
+        if self.names.len() > MAX_NAMES {
+            return Err(Error::config(format!(
+                "an acquire can have at most {MAX_NAMES} names, got {}",
+                self.names.len()
+            )));
+        }
 
-        Err(Error::config(msg))
+        Ok(())
     }
 
     /// Returns the locks with their options. The agent itself enforces `max_hold_ms`, so that a
@@ -582,7 +555,7 @@ mod tests {
     fn omitted_fields_have_defaults() {
         let line = br#"{"id":2,"do":"acquire","name":"a","ttl_ms":500}"#;
 
-        let (id, AgentRequest::Acquire(req)) = parse(line, 1).unwrap() else {
+        let (id, AgentRequest::Acquire(req)) = parse(line).unwrap() else {
             panic!()
         };
 
@@ -606,11 +579,7 @@ mod tests {
             r#"{"id":7,"do":"list"} and more"#,
             r#"{"id":7}"#,
         ] {
-            assert_eq!(
-                parse(line.as_bytes(), VERSION).unwrap_err().id,
-                Some(7),
-                "{line}"
-            );
+            assert_eq!(parse(line.as_bytes()).unwrap_err().id, Some(7), "{line}");
         }
     }
 }

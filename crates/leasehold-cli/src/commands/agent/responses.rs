@@ -27,8 +27,7 @@ pub struct HelloResponse {
     /// The agent's own version.
     pub agent: &'static str,
     /// The agent's process id.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub pid: Option<u32>,
+    pub pid: u32,
     /// True if no URL was given, so that the locks only exclude this user's processes on this host.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub default_store: bool,
@@ -115,7 +114,7 @@ pub struct DetachResponse {
     pub ticket: String,
 }
 
-/// The response to an `acquire` that timed out or was cancelled.
+/// The response to an `acquire` or a `resume` that timed out or was cancelled.
 #[derive(Debug, Serialize)]
 pub struct BusyResponse {
     busy: bool,
@@ -132,24 +131,6 @@ impl BusyResponse {
         }
     }
 }
-
-/// The response to a `resume` while another worker has the ticket.
-///
-/// Newer clients read `busy`. One of version 0.3.0 does not expect that field here, so the response
-/// also has the error `unavailable`, after which it may try again.
-#[derive(Debug, Serialize)]
-pub struct TicketBusyResponse {
-    busy: bool,
-    error: &'static str,
-    message: &'static str,
-}
-
-/// The only value of [`TicketBusyResponse`].
-pub const TICKET_BUSY: TicketBusyResponse = TicketBusyResponse {
-    busy: true,
-    error: "unavailable",
-    message: "another worker has resumed this ticket",
-};
 
 /// A lock that is in use with a different number of permits than the client requested.
 #[derive(Debug, Serialize)]
@@ -307,9 +288,8 @@ pub struct LossEvent {
     pub lost: u64,
     /// The reason, human-readable.
     pub why: String,
-    /// The reason, machine-readable; since version 2.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub reason: Option<&'static str>,
+    /// The reason, machine-readable.
+    pub reason: &'static str,
 }
 
 /// The notification that the holders of a watched lock have changed.

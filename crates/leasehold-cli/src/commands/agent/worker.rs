@@ -8,9 +8,9 @@
 //! other. Therefore the guards of a resumed reservation never release it. Only this module does,
 //! while it holds the mutex.
 //!
-//! The mutex is named like a notice, which 0.3.0 skips in listings and still sweeps. A page full of
-//! other reserved names would end its listing on ZooKeeper. The price is that all these mutexes
-//! share one slot of a Redis Cluster.
+//! The mutex is named like a notice, so listings skip it and sweeps remove it. All workers of a
+//! ticket must use the same name, so it cannot change. The price is that all these mutexes share one
+//! slot of a Redis Cluster.
 
 use super::detached::DetachedLocks;
 use super::requests::AcquireRequest;

@@ -1,4 +1,4 @@
-//! The three ways to reach an agent, and the messages of protocol 1.
+//! The three ways to reach an agent, and the messages of its protocol.
 
 use crate::compatibility::{CLAIM_KEYS, HOUR_MS, assert_keys, closed_port, split_args};
 use crate::support::agent::Agent;
@@ -11,7 +11,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::process::Stdio;
 
 /// A client's connection to an agent.
-pub(super) struct Session {
+struct Session {
     socket: BufReader<UnixStream>,
     unread: Vec<Value>,
     last_id: u64,
@@ -28,7 +28,7 @@ impl Session {
     }
 
     /// Starts an agent on its standard input and output.
-    pub(super) fn start(place: &TestDir) -> (Session, Process) {
+    fn start(place: &TestDir) -> (Session, Process) {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let mut command = place.leasehold(&["agent"]);
         command
@@ -38,11 +38,11 @@ impl Session {
     }
 
     /// Sends `hello` with these additional fields.
-    pub(super) fn hello(&mut self, mut request: Value) {
-        request["version"] = json!(1);
+    fn hello(&mut self, mut request: Value) {
+        request["version"] = json!(2);
         let answer = self.request("hello", request);
         assert!(
-            answer["version"] == 1 && answer["agent"].is_string(),
+            answer["version"] == 2 && answer["agent"].is_string(),
             "{answer}"
         );
     }
@@ -62,7 +62,7 @@ impl Session {
             .unwrap();
     }
 
-    pub(super) fn request(&mut self, verb: &str, request: Value) -> Value {
+    fn request(&mut self, verb: &str, request: Value) -> Value {
         let id = self.send(verb, request);
         self.receive(|message| message["id"] == id)
     }
@@ -96,6 +96,33 @@ fn hello_names_agent_process_and_offers_detach() {
     assert_eq!(agent.hello["pid"], agent.process.pid());
     assert!(agent.hello["instance"].is_string());
     assert_eq!(agent.hello["detach"], true);
+}
+
+#[test]
+fn hello_agrees_on_version_2_with_a_newer_client() {
+    let dir = TestDir::new();
+    let (mut session, _agent) = Session::start(&dir);
+
+    let response = session.request("hello", json!({"version": 3}));
+
+    assert_eq!(response["version"], 2, "{response}");
+    assert_keys(&session.request("acquire", json!({"name": "a"})), "token");
+}
+
+#[test]
+fn hello_below_version_2_is_rejected() {
+    let dir = TestDir::new();
+
+    for hello in [json!({"version": 1}), json!({"version": 0}), json!({})] {
+        let (mut session, mut agent) = Session::start(&dir);
+
+        let response = session.request("hello", hello);
+
+        assert_eq!(response["error"], "unsupported", "{response}");
+        let message = response["message"].as_str().unwrap();
+        assert!(message.contains("upgrade the client"), "{message}");
+        agent.wait();
+    }
 }
 
 #[test]
@@ -225,7 +252,11 @@ fn events_and_errors_keep_their_format() {
         session.request("revoke", json!({"name": "a"}))["revoked"],
         1
     );
-    assert!(session.receive(|message| message["lost"] == grant["id"])["why"].is_string());
+    let loss = session.receive(|message| message["lost"] == grant["id"]);
+    assert!(
+        loss["why"].is_string() && loss["reason"] == "revoked",
+        "{loss}"
+    );
     assert_eq!(session.remaining_ms("release", &grant), 0);
 
     for (request, kind) in [
@@ -245,15 +276,16 @@ fn events_and_errors_keep_their_format() {
 }
 
 #[test]
-fn unreachable_store_fails_hello_unless_fallback_is_set() {
+fn unreachable_store_fails_acquire_without_fallback() {
     let place = TestDir::new();
     let (address, _socket) = closed_port();
     let url = format!("redis://{address}");
     let (mut plain, _agent) = Session::start(&place);
     let (mut alone, _other) = Session::start(&place);
 
+    plain.hello(json!({"url": url}));
     assert_eq!(
-        plain.request("hello", json!({"version": 1, "url": url}))["error"],
+        plain.request("acquire", json!({"name": "a", "wait_ms": 0}))["error"],
         "unavailable"
     );
     alone.hello(json!({"url": url, "fallback": "local-unsafe"}));

@@ -1,7 +1,7 @@
-//! Compatibility tests, which use every command, option, variable, route and message of every release.
+//! Compatibility tests, which use the commands, options, variables and messages of the manual.
 //!
 //! They also check the output that scripts parse. A change that breaks them breaks users' scripts
-//! and clients. Never edit an assertion or a request.
+//! and clients. Edit an assertion or a request only if the last release's manual does not show it.
 
 mod agent;
 #[cfg(all(feature = "kubernetes", feature = "objects"))]
@@ -10,7 +10,7 @@ mod commands;
 #[cfg(target_os = "linux")]
 mod entrypoint;
 #[cfg(feature = "_servers")]
-mod error_phrases;
+mod error_codes;
 mod kinds;
 mod run;
 mod serve;

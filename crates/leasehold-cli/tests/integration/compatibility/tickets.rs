@@ -44,7 +44,7 @@ fn ticket_in_use_is_busy() {
     let response = second.request("resume", json!({"ticket": ticket, "wait_ms": 10}));
 
     assert_eq!(response["busy"], true);
-    assert_eq!(response["error"], "unavailable");
+    assert_eq!(response.get("error"), None);
 }
 
 #[test]

@@ -183,8 +183,8 @@ pub(super) async fn free(client: &Client, request: &FreeRequest) -> Result<bool,
         return worker.parse::<WorkerId>()?.free(client, &locks).await;
     }
 
-    // A client of version 0.3.0 names no worker, even for a resumed hold. The store shows such a
-    // hold as detached, and another worker may have resumed it by now, so it is left alone.
+    // A resumed hold is not freed without its worker. The store shows such a hold as detached, and
+    // another worker may have resumed it by now, so it is left alone.
     if let Some(first) = locks.claims().first()
         && first
             .inspect()

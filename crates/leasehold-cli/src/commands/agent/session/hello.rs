@@ -1,4 +1,4 @@
-//! The first request of a connection, which selects the protocol version and the store.
+//! The first request of a connection, which checks the protocol version and selects the store.
 
 use crate::commands::agent::clients::ClientPool;
 use crate::commands::agent::instance;
@@ -12,19 +12,18 @@ use std::time::Duration;
 use tokio::io::AsyncRead;
 use tokio::time::timeout;
 
-/// Since version 2, how long `hello` waits for the store so that it can report an invalid URL.
+/// How long `hello` waits for the store so that it can report an invalid URL.
 const URL_CHECK_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Handles the first request. Returns the protocol version and the link to the client's store.
+/// Handles the first request. Returns the link to the client's store.
 pub async fn handshake(
     clients: &Rc<ClientPool>,
     input: &mut RequestReader<impl AsyncRead + Unpin>,
     outbox: &Outbox,
     pid: Option<i32>,
-) -> Option<(u64, Rc<StoreLink>)> {
-    // No version is agreed yet, so the line is parsed as version 1.
+) -> Option<Rc<StoreLink>> {
     let (id, request) = input
-        .next(1)
+        .next()
         .await?
         .map_err(|error| outbox.reject(error))
         .ok()?;
@@ -38,18 +37,17 @@ pub async fn handshake(
         .map_err(|error| outbox.fail(id, error))
         .ok()?;
 
-    let version = hello.version.min(VERSION);
     let response = HelloResponse {
-        version,
+        version: VERSION,
         agent: env!("CARGO_PKG_VERSION"),
-        pid: (version > 1).then(std::process::id),
-        default_store: version > 1 && clients.uses_default_store(&hello),
-        instance: if version > 1 { instance::id() } else { None },
-        detach: version > 1 && !link.key().store.has_fallback(),
+        pid: std::process::id(),
+        default_store: clients.uses_default_store(&hello),
+        instance: instance::id(),
+        detach: !link.key().store.has_fallback(),
     };
     outbox.respond(id, response);
 
-    Some((version, link))
+    Some(link)
 }
 
 async fn connect(
@@ -57,19 +55,17 @@ async fn connect(
     hello: &HelloRequest,
     pid: Option<i32>,
 ) -> Result<Rc<StoreLink>, Error> {
-    if hello.version == 0 {
-        return Err(Error::unsupported(
-            "hello must name a protocol version of 1 or higher",
-        ));
+    // A client names the newest version that it speaks, so a higher one is no error.
+    if hello.version < VERSION {
+        return Err(Error::unsupported(format!(
+            "hello must name a protocol version of {VERSION} or higher: upgrade the client"
+        )));
     }
 
     let link = clients.check_out(clients.key(hello, pid)?);
     let error = if hello.credentials.is_some() {
         // The credentials follow in a later request.
         None
-    } else if hello.version == 1 {
-        // Version 1 connects in `hello`, which fails while the store is down.
-        link.try_connect().await.err()
     } else {
         let error = timeout(URL_CHECK_TIMEOUT, link.try_connect())
             .await

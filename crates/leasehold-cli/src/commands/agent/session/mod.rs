@@ -59,8 +59,6 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The state of one connection.
 pub struct Session {
-    /// The protocol version that `hello` agreed on.
-    version: u64,
     /// Shared with the other sessions of the same process.
     link: Rc<StoreLink>,
     claims: RefCell<SessionClaims>,
@@ -113,12 +111,9 @@ impl Session {
 
         let work = async move {
             let mut input = RequestReader::new(input);
-            if let Some((version, link)) =
-                hello::handshake(clients, &mut input, &outbox, peer.pid).await
-            {
+            if let Some(link) = hello::handshake(clients, &mut input, &outbox, peer.pid).await {
                 let (sender, losses) = unbounded_channel();
                 let session = Rc::new(Session::new(
-                    version,
                     link,
                     outbox,
                     sender,
@@ -145,7 +140,6 @@ impl Session {
     }
 
     fn new(
-        version: u64,
         link: Rc<StoreLink>,
         outbox: Outbox,
         losses: UnboundedSender<(u64, LossReason)>,
@@ -153,7 +147,6 @@ impl Session {
         presence: Rc<Presence>,
     ) -> Session {
         Session {
-            version,
             link,
             claims: RefCell::default(),
             recent_detaches: RefCell::default(),
@@ -169,7 +162,7 @@ impl Session {
     }
 
     async fn read_requests(self: &Rc<Session>, input: &mut RequestReader<impl AsyncRead + Unpin>) {
-        while let Some(request) = input.next(self.version).await {
+        while let Some(request) = input.next().await {
             match request {
                 Ok((id, request)) => self.handle_request(id, request, now()),
                 Err(error) => self.outbox.reject(error),
@@ -269,7 +262,7 @@ impl Session {
     }
 
     fn acquire(self: &Rc<Session>, id: u64, req: Box<AcquireRequest>, read_at: Instant) {
-        if let Err(error) = req.validate(self.version) {
+        if let Err(error) = req.validate() {
             return self.outbox.fail(id, error);
         }
 
@@ -421,11 +414,10 @@ impl Session {
         self.reschedule();
     }
 
-    /// Returns the time left on a hold. Since version 2, a loss notification precedes a zero.
+    /// Returns the time left on a hold. A loss notification precedes a zero.
     fn time_left(&self, id: u64, hold: &mut AgentHold, read_at: Instant) -> Duration {
         let remaining = hold.report_lease(read_at);
         if remaining.is_zero()
-            && self.version > 1
             && let Some(reason) = hold.loss_reason()
         {
             self.report_loss(id, hold, reason);
@@ -435,11 +427,10 @@ impl Session {
 
     fn report_loss(&self, id: u64, hold: &mut AgentHold, reason: HoldLoss) {
         if hold.mark_loss_reported() {
-            let code = (self.version > 1).then(|| reason.as_str());
             self.outbox.send(&LossEvent {
                 lost: id,
                 why: reason.to_string(),
-                reason: code,
+                reason: reason.as_str(),
             });
 
             // Monitors detect an expiry themselves, and the other reasons have their own notices.

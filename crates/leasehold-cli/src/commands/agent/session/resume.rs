@@ -9,7 +9,7 @@ use crate::commands::agent::claims::SessionClaim;
 use crate::commands::agent::detached::DetachedLocks;
 use crate::commands::agent::hold::AgentHold;
 use crate::commands::agent::requests::{AcquireRequest, ResumeRequest};
-use crate::commands::agent::responses::TICKET_BUSY;
+use crate::commands::agent::responses::BusyResponse;
 use crate::commands::agent::ticket::Ticket;
 use crate::commands::agent::worker::{HoldEnd, RETRY_DELAY, TicketWorker, is_outage};
 use crate::os::{now, spawn_local};
@@ -26,7 +26,7 @@ impl Session {
             // No await follows the grant, so a `release` finds either the wait or the hold.
             match session.take_over(&request, read_at).await {
                 Ok(Some(hold)) => return session.on_granted(id, hold, read_at),
-                Ok(None) => session.outbox.respond(id, TICKET_BUSY),
+                Ok(None) => session.outbox.respond(id, BusyResponse::new(Vec::new())),
                 Err(error) => session.outbox.fail(id, error),
             }
             session.claims.borrow_mut().remove(id);
@@ -55,7 +55,7 @@ impl Session {
             keep_on_failure: resume.keep_on_failure,
             ..ticket.to_request()
         };
-        request.validate(self.version)?;
+        request.validate()?;
 
         let deadline = read_at + Duration::from_millis(resume.wait_ms);
         loop {

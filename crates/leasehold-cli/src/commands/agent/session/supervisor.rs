@@ -50,8 +50,8 @@ impl Session {
                 };
                 match state {
                     // The process that opened the connection has exited, so only a forked child
-                    // keeps it open. A client of version 1 may have passed it on deliberately.
-                    Some(ProcessState::Exited) if peer.is_client && self.version > 1 => return,
+                    // keeps it open.
+                    Some(ProcessState::Exited) if peer.is_client => return,
 
                     // A stopped client does not advance `last_running`, except after an idle
                     // period, in which the value was not kept up to date.
