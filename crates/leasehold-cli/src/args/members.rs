@@ -43,22 +43,15 @@ impl PoolArgs {
     }
 }
 
-/// The ASCII comma, and those of Chinese and Japanese keyboards.
-const COMMAS: [char; 3] = [',', '，', '、'];
-
-/// `cmd.exe` and env files keep quotes.
-const QUOTES: [char; 6] = ['\'', '"', '“', '”', '‘', '’'];
-
 fn parse_members(text: &str) -> Result<Members, String> {
-    let text = strip_brackets(text);
+    check_notation(text)?;
 
     let mut members = Vec::new();
-    for item in text.split(COMMAS) {
-        let item = item.trim_matches(|c: char| c.is_whitespace() || QUOTES.contains(&c));
+    for item in text.split(',').map(str::trim) {
         if let Some((first, last)) = item.split_once("..") {
             members.extend(parse_range(first.trim(), last.trim())?);
         } else if !item.is_empty() {
-            if !text.contains(COMMAS) {
+            if !text.contains(',') {
                 check_only_member(item)?;
             }
             members.push(item.to_owned());
@@ -70,17 +63,40 @@ fn parse_members(text: &str) -> Result<Members, String> {
     Ok(Members(members))
 }
 
-/// Many languages print a list in brackets.
-fn strip_brackets(text: &str) -> &str {
-    for (open, close) in [('[', ']'), ('{', '}'), ('(', ')')] {
-        if let Some(rest) = text.trim().strip_prefix(open)
-            && let Some(inner) = rest.strip_suffix(close)
-            && !inner.contains(close)
-        {
-            return inner;
-        }
+/// The commas of Chinese and Japanese keyboards.
+const WIDE_COMMAS: [char; 2] = ['，', '、'];
+
+/// `cmd.exe` and env files keep quotes.
+const QUOTES: [char; 6] = ['\'', '"', '“', '”', '‘', '’'];
+
+/// Rejects a list in another notation. Its punctuation would become part of the members, and so
+/// select other locks than intended.
+fn check_notation(text: &str) -> Result<(), &'static str> {
+    if is_in_brackets(text.trim()) {
+        return Err("write the list without brackets, such as red,green");
     }
-    text
+    if text.contains(WIDE_COMMAS) {
+        return Err("separate the members with ASCII commas, such as red,green");
+    }
+
+    let is_quoted = |item: &str| item.starts_with(QUOTES) || item.ends_with(QUOTES);
+    if text.split(',').map(str::trim).any(is_quoted) {
+        return Err("a member starts or ends with a quote: remove the quotes");
+    }
+
+    Ok(())
+}
+
+/// Returns true if one pair of brackets encloses the whole text, unlike in `[::1],[::2]`.
+fn is_in_brackets(text: &str) -> bool {
+    [('[', ']'), ('{', '}'), ('(', ')')]
+        .into_iter()
+        .any(|(open, close)| {
+            let inner = text
+                .strip_prefix(open)
+                .and_then(|rest| rest.strip_suffix(close));
+            inner.is_some_and(|inner| !inner.contains(close))
+        })
 }
 
 /// Returns the ends of a range in another notation, such as `0-3` or `0:3`.

@@ -92,10 +92,11 @@ fn lists_and_ranges_work_as_people_type_them() {
 
     for (index, (list, members)) in [
         (" a , b,a, ", "a b"),
-        ("'a，b'", "a b"),
+        ("红,绿", "红 绿"),
         ("0 .. 1, 7,1", "0 1 7"),
         ("09..10", "09 10"),
-        ("['a', 'b']", "a b"),
+        ("it's,a(1)", "a(1) it's"),
+        ("[::1]:80", "[::1]:80"),
         ("[1],[2]", "[1] [2]"),
         ("eu-1", "eu-1"),
         ("1-2,3-4", "1-2 3-4"),
@@ -104,8 +105,9 @@ fn lists_and_ranges_work_as_people_type_them() {
     .enumerate()
     {
         let acquire = format!("leasehold acquire p{index} --any \"{list}\" --wait 0s");
-        let script =
-            format!("while lock=$({acquire}); do eval \"$lock\"; echo \"$member\"; done | sort");
+        let script = format!(
+            "while lock=$({acquire}); do eval \"$lock\"; echo \"$member\"; done | LC_ALL=C sort"
+        );
 
         let output = shell(&dir, &script);
 
@@ -129,6 +131,14 @@ fn mistakes_are_usage_errors_even_if_the_store_is_down() {
         ("run gpu --any 0-3 -- true", "0..3"),
         ("run gpu --any a..d -- true", "whole numbers"),
         ("run gpu --any 'a b' -- true", "commas"),
+        ("run gpu --any a，b -- true", "ASCII commas"),
+        ("run gpu --any a,b、c -- true", "ASCII commas"),
+        ("run gpu --any '[a, b]' -- true", "without brackets"),
+        ("run gpu --any '{0..3}' -- true", "without brackets"),
+        ("run gpu --any ' (a) ' -- true", "without brackets"),
+        (r#"run gpu --any "'a,b'" -- true"#, "remove the quotes"),
+        (r#"run gpu --any 'a, "b" ' -- true"#, "remove the quotes"),
+        ("run gpu --any “a,b” -- true", "remove the quotes"),
         ("run gpu --any a, b -- true", "quote"),
         ("acquire gpu --any a, b", "quote"),
         ("run gpu cpu --any a,b -- true", "one pool"),
@@ -150,16 +160,13 @@ fn mistakes_are_usage_errors_even_if_the_store_is_down() {
 }
 
 #[test]
-fn list_in_another_notation_works_or_gets_a_warning() {
+fn member_that_looks_like_a_range_gets_a_warning() {
     let dir = TestDir::new();
     let run = |members| {
         let script = "echo $LEASEHOLD_MEMBER";
         dir.output(&["run", "gpu", "--any", members, "--", "sh", "-c", script])
     };
 
-    for members in ["{a,a}", "(a, a)", "[a]"] {
-        assert_eq!(out(&run(members)), "a\n", "{members}");
-    }
     for (members, advice) in [("0-3,6", "0..3"), ("0:3,6", "0..3"), ("4", "--any 0..3")] {
         let output = run(members);
         assert_eq!(code(&output), 0, "{members}");
