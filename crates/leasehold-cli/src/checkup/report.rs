@@ -7,8 +7,12 @@ use crate::store::Store;
 use leasehold::diagnose::{Finding, Severity, text};
 use serde::Serialize;
 use std::fmt::Write;
+use textwrap::{Options, WordSplitter};
 
 const MAX_LINE_WIDTH: usize = 110;
+
+/// As wide as the labels, such as `WARNING` and `seen`.
+const INDENT: &str = "         ";
 
 /// The findings of `leasehold doctor`, in the stable format of `--json`.
 #[derive(Clone, Debug, Serialize)]
@@ -169,7 +173,7 @@ impl Report {
 
 fn format_finding(check: &Finding) -> String {
     if check.severity == Severity::Ok {
-        return wrap(&format!("ok       {}: ", check.id), &check.seen, 9);
+        return wrap(&format!("ok       {}: ", check.id), &check.seen);
     }
 
     let label = match check.severity {
@@ -178,9 +182,9 @@ fn format_finding(check: &Finding) -> String {
         _ => "note",
     };
     let mut text = format!("\n{label:<9}{} ({})\n", check.title, check.id);
-    text += &wrap("  seen   ", &check.seen, 9);
+    text += &wrap("  seen   ", &check.seen);
     if let Some(means) = &check.means {
-        text += &wrap("  means  ", means, 9);
+        text += &wrap("  means  ", means);
     }
 
     // Commands are never wrapped, so that users can paste them.
@@ -193,29 +197,21 @@ fn format_finding(check: &Finding) -> String {
         let _ = writeln!(
             text,
             "{}{line}",
-            if index == 0 { "  do     " } else { "         " }
+            if index == 0 { "  do     " } else { INDENT }
         );
     }
 
     text
 }
 
-/// Wraps `prefix` and `text` at spaces, and indents the continuation lines.
-fn wrap(prefix: &str, text: &str, indent: usize) -> String {
-    let mut words = text.split(' ');
-    let mut output = String::new();
-    let mut line = prefix.to_owned() + words.next().unwrap_or_default();
-
-    for word in words {
-        if line.chars().count() + 1 + word.chars().count() > MAX_LINE_WIDTH {
-            let _ = writeln!(output, "{line}");
-            line = " ".repeat(indent) + word;
-        } else {
-            line.extend([" ", word]);
-        }
-    }
-
-    output + &line + "\n"
+/// Wraps `prefix` and `text` only at spaces, so that users can copy URLs and options.
+fn wrap(prefix: &str, text: &str) -> String {
+    let options = Options::new(MAX_LINE_WIDTH)
+        .initial_indent(prefix)
+        .subsequent_indent(INDENT)
+        .word_splitter(WordSplitter::NoHyphenation)
+        .break_words(false);
+    textwrap::fill(text, options) + "\n"
 }
 
 #[cfg(test)]
@@ -282,8 +278,17 @@ mod tests {
     }
 
     #[test]
+    fn long_word_is_not_split() {
+        let word = "a-b".repeat(MAX_LINE_WIDTH);
+
+        let text = wrap("  seen   ", &format!("at {word}"));
+
+        assert_eq!(text, format!("  seen   at\n         {word}\n"));
+    }
+
+    #[test]
     fn long_text_wraps_at_spaces() {
-        let text = wrap("  seen   ", &"word ".repeat(40), 9);
+        let text = wrap("  seen   ", &"word ".repeat(40));
         assert!(
             text.lines().count() > 1
                 && text

@@ -1,7 +1,6 @@
 //! `leasehold list`: shows the locks that have a holder or a waiter.
 
 use crate::args::List;
-use crate::monitor::glob_match;
 use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
@@ -12,6 +11,7 @@ use leasehold::{Client, Error, Inspection};
 use std::pin::pin;
 use std::time::Duration;
 use tokio::time::timeout;
+use wildmatch::WildMatch;
 
 /// A listing on an unresponsive store fails sooner than this.
 const SLOW_NOTE_DELAY: Duration = Duration::from_secs(3);
@@ -25,7 +25,8 @@ pub fn list(args: List) -> Result<Code, Fault> {
     })?;
     let total = locks.len();
     if let Some(pattern) = &args.pattern {
-        locks.retain(|lock| glob_match(pattern, lock.resource.as_str()));
+        let pattern = WildMatch::new(pattern);
+        locks.retain(|lock| pattern.matches(lock.resource.as_str()));
     }
 
     if args.json {

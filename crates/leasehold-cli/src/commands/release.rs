@@ -1,7 +1,6 @@
 //! `leasehold release`: releases a lock by its claim id, or revokes it.
 
 use crate::args::{Release, parse_claim};
-use crate::monitor::glob_match;
 use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
 use crate::output::released::{NOT_HELD_REASON, release_label, release_text};
@@ -14,6 +13,7 @@ use leasehold::{ClaimState, Client, Released};
 use serde::Serialize;
 use std::time::Duration;
 use tokio::time::timeout;
+use wildmatch::WildMatch;
 
 /// The listing only adds a hint, so it must not take long.
 const PATTERN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -140,8 +140,9 @@ async fn count_held_matches(client: &Client, name: &str) -> usize {
         return 0;
     };
 
+    let pattern = WildMatch::new(name);
     let held = locks.iter().filter(|lock| !lock.holders.is_empty());
-    held.filter(|lock| glob_match(name, lock.resource.as_str()))
+    held.filter(|lock| pattern.matches(lock.resource.as_str()))
         .count()
 }
 

@@ -12,7 +12,7 @@ mod tracker;
 
 pub use claims::{ClaimRole, EndedClaim, TrackedClaim};
 pub use ending::{ClaimEnd, EndCause, Ending};
-pub use filter::{Filter, glob_match};
+pub use filter::Filter;
 pub use lock_tracker::LockTracker;
 pub use snapshot::{PollTime, Progress, Snapshot, poll_store, wait_for_next_poll};
 pub use tracker::Tracker;

@@ -7,6 +7,7 @@ use serde::Serialize;
 use std::fmt::Write;
 use std::slice::from_ref;
 use std::time::{Duration, SystemTime};
+use unicode_width::UnicodeWidthStr;
 
 /// The permits of a read-write lock. Its writer has all of them.
 pub const RW_LOCK_PERMITS: u64 = 1 << 16;
@@ -309,7 +310,7 @@ fn lease_left_text(info: &ClaimInfo) -> String {
 pub fn table<const N: usize>(rows: &[[String; N]]) -> String {
     let width = |column: usize| {
         rows.iter()
-            .map(|row| row[column].chars().count())
+            .map(|row| row[column].width())
             .max()
             .unwrap_or(0)
     };
@@ -319,7 +320,9 @@ pub fn table<const N: usize>(rows: &[[String; N]]) -> String {
     for row in rows {
         let mut line = String::new();
         for (cell, &width) in row.iter().zip(&widths) {
-            let _ = write!(line, "{cell:width$}  ");
+            // The padding of `format!` counts characters, but a Chinese one fills two columns.
+            let padding = " ".repeat(width - cell.width());
+            let _ = write!(line, "{cell}{padding}  ");
         }
         text += line.trim_end();
         text.push('\n');
@@ -489,5 +492,14 @@ mod tests {
             inspect_table(&Inspection::free(ResourceName::new("a").unwrap())),
             "a: free\n"
         );
+    }
+
+    #[test]
+    fn table_aligns_wide_and_combining_characters() {
+        let rows = [["NAME", "N"], ["订单库存", "1"], ["cafe\u{301}", "2"]];
+
+        let text = table(&rows.map(|row| row.map(String::from)));
+
+        assert_eq!(text, "NAME      N\n订单库存  1\ncafe\u{301}      2\n");
     }
 }

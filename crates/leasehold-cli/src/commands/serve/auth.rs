@@ -11,6 +11,7 @@ use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
 use axum::http::{HeaderMap, StatusCode};
 use std::net::IpAddr;
 use std::path::Path;
+use subtle::ConstantTimeEq;
 
 const MIN_TOKEN_CHARS: usize = 16;
 
@@ -126,7 +127,7 @@ impl AuthPolicy {
             .map(|given| given.as_bytes())
             .or_else(bearer)
         {
-            Some(given) if constant_time_eq(given.trim_ascii(), token) => return Ok(()),
+            Some(given) if given.trim_ascii().ct_eq(token.as_bytes()).into() => return Ok(()),
             Some(given) if !given.is_ascii() => "wrong token: a token has only ASCII characters",
             Some(_) => "wrong token",
             None => "the dashboard needs its token, in the header X-Leasehold-Token",
@@ -188,14 +189,6 @@ fn strip_port(address: &str) -> &str {
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
         _ => address,
     }
-}
-
-fn constant_time_eq(given: &[u8], token: &str) -> bool {
-    let differences = given
-        .iter()
-        .zip(token.bytes())
-        .fold(0, |sum, (a, b)| sum | (a ^ b));
-    given.len() == token.len() && differences == 0
 }
 
 const MAX_TOKEN_FILE_MIB: u64 = 1;

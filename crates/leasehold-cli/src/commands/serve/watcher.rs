@@ -7,7 +7,7 @@
 use super::history_file::HistoryFile;
 use super::monitor::StoreMonitor;
 use super::records::Records;
-use crate::monitor::{PollTime, Snapshot, glob_match, poll_store, wait_for_next_poll};
+use crate::monitor::{PollTime, Snapshot, poll_store, wait_for_next_poll};
 use crate::os;
 use crate::output::fault::Fault;
 use leasehold::{Instant, ResourceName};
@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
+use wildmatch::WildMatch;
 
 /// Applies while a dashboard is open, unless polls would take over a tenth of the store's time.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -60,7 +61,7 @@ pub struct Watcher {
     /// The clock of all times in the records.
     pub clock: SteadyClock,
     records: Mutex<Records>,
-    pattern: Option<String>,
+    pattern: Option<WildMatch>,
     /// Notifies open dashboards of each poll. Its value is true on shutdown.
     updates: watch::Sender<bool>,
     page_opened: Notify,
@@ -84,7 +85,7 @@ impl Watcher {
             monitor,
             clock: SteadyClock::new(),
             records: Mutex::new(records),
-            pattern,
+            pattern: pattern.as_deref().map(WildMatch::new),
             updates: watch::Sender::new(false),
             page_opened: Notify::new(),
         };
@@ -99,8 +100,8 @@ impl Watcher {
     /// Returns true if the name matches the server's pattern.
     pub fn is_shown(&self, name: &str) -> bool {
         self.pattern
-            .as_deref()
-            .is_none_or(|pattern| glob_match(pattern, name))
+            .as_ref()
+            .is_none_or(|pattern| pattern.matches(name))
     }
 
     /// Subscribes a dashboard to updates, the first of which comes at once. `true` means shutdown.
