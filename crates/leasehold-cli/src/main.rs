@@ -1,4 +1,5 @@
 //! The `leasehold` CLI, which puts any command under a distributed lock.
+#![cfg_attr(not(test), warn(clippy::unwrap_used))]
 #![cfg_attr(
     windows,
     allow(

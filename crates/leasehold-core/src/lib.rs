@@ -12,6 +12,7 @@
 //!
 //! This crate never reads a clock, does I/O, spawns, waits or generates random numbers. Time and
 //! random seeds are arguments, so the simulator runs the production code.
+#![cfg_attr(not(test), warn(clippy::unwrap_used))]
 #![no_std]
 #![forbid(unsafe_code)]
 

@@ -6,6 +6,7 @@
 //! A connection sends a [`Call`] as `EVALSHA` and decodes a [`Reply`], which the outcome types
 //! parse. The library and the simulator share this crate, so the simulator runs the code that
 //! ships.
+#![cfg_attr(not(test), warn(clippy::unwrap_used))]
 #![forbid(unsafe_code)]
 
 mod call;

@@ -44,6 +44,7 @@
 //! - `metrics`, `tracing`: [`observers`] that report lock events to these crates.
 //! - `diagnose`: the checks of `leasehold doctor`.
 //! - `conformance`: the test suites that every engine must pass.
+#![cfg_attr(not(test), warn(clippy::unwrap_used))]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(
     all(test, not(feature = "_simulation")),

@@ -1,7 +1,7 @@
 //! The rules for Rust code that no lint of Clippy fits.
 //!
 //! `cargo xtask tidy` applies them to the facts that `source` has collected about one file. They
-//! limit a file's length, forbid `unwrap` and inline SQL or Lua, and keep clocks and threads in the
+//! limit a file's length, forbid inline SQL or Lua, and keep clocks and threads in the
 //! library's `runtime`. The *pure* crates, core and wire, may have neither I/O nor async code.
 
 use super::Violation;
@@ -45,25 +45,6 @@ pub fn check(source: &Source) -> Vec<Violation> {
             1,
             &format!("{} lines of code, at most {MAX_LINES}", source.lines),
             "split the file",
-        );
-    }
-    for line in &source.tuple_lets {
-        report(
-            *line,
-            "a `let` with several values",
-            "write one `let` for each",
-        );
-    }
-    // Clippy's `unwrap_used` would also apply to examples, the testkit and the helpers of tests.
-    for (line, name) in source
-        .calls
-        .iter()
-        .filter(|call| ["unwrap", "unwrap_err"].contains(&&*call.1))
-    {
-        report(
-            *line,
-            &format!("`{name}` outside tests"),
-            "use `expect(\"…\")`, or return the error",
         );
     }
     // The empty name matches everything under `crates/`.
@@ -149,8 +130,10 @@ mod tests {
     #[test]
     fn rules_apply_to_shipped_code_but_not_tests() {
         for (name, text) in [
-            ("leasehold", "fn a() { b().unwrap(); }"),
-            ("leasehold", "fn a() { format!(\"{}\", b().unwrap()); }"),
+            (
+                "leasehold",
+                "fn a() { format!(\"{:?}\", tokio::spawn(b)); }",
+            ),
             (
                 "leasehold",
                 "const A: &str = \"SELECT 1 FROM a WHERE b = ?1\";",
@@ -180,20 +163,12 @@ mod tests {
     }
 
     #[test]
-    fn tuple_let_is_rejected_in_tests_too() {
-        for path in ["leasehold/src/a.rs", "leasehold/tests/a.rs"] {
-            assert_eq!(count(path, "fn a() { let (b, c) = (1, 2); }"), 1);
-        }
-    }
-
-    #[test]
     fn similar_code_is_accepted() {
         for text in [
-            "/// b().unwrap();\nfn a() { b().expect(\"it exists\"); }",
+            "/// tokio::spawn(b);\nfn a() {}",
             "const A: &str = \"SELECT count(*) FROM a\";",
             "/// # Cancel safety\npub async fn a() {}\npub(crate) async fn b() {}",
             "use std::time::Duration;",
-            "fn a() { let (b, c) = d(); let (Some(e), true) = (b, c) else { return }; }",
             &"// A reason.\na!();\n\n".repeat(MAX_LINES),
         ] {
             assert_eq!(count("leasehold/src/a.rs", text), 0, "{text}");

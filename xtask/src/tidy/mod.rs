@@ -126,12 +126,12 @@ mod tests {
     fn violation_names_its_line_and_fix() {
         let file = TextFile::new(
             "crates/leasehold/src/x.rs",
-            "//! A module.\nfn a() { b().unwrap(); }\n",
+            "//! A module.\nfn a() { tokio::spawn(b); }\n",
         );
 
         let findings = check_files(&[file]);
         let text = findings.violations[0].to_string();
         assert!(text.starts_with("crates/leasehold/src/x.rs:2: "), "{text}");
-        assert!(text.contains("expect("), "{text}");
+        assert!(text.contains("use the `Runtime`"), "{text}");
     }
 }

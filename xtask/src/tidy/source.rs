@@ -12,21 +12,17 @@ use syn::{Attribute, Expr, Item, Token, UseTree};
 /// A line number with the path, name or string that is on that line.
 pub type Located = (usize, String);
 
-/// A parsed Rust file. Only `lines` and `tuple_lets` count anything from test files.
+/// A parsed Rust file. Only `lines` counts anything from test files.
 #[derive(Debug, Default)]
 pub struct Source {
     pub path: String,
     /// The number of lines of code outside `#[cfg(test)]` items, without blank lines and comments.
     pub lines: usize,
-    /// The lines of statements like `let (a, b) = (x, y);`.
-    pub tuple_lets: Vec<usize>,
     /// The paths in imports and in code, such as `std::time::Duration`.
     pub paths: Vec<Located>,
     /// The names that imports bind, each with its path.
     pub imports: Vec<(String, String)>,
     pub strings: Vec<Located>,
-    /// The names of called methods.
-    pub calls: Vec<Located>,
     /// The public async functions that have no `# Cancel safety` section.
     pub undocumented_futures: Vec<Located>,
     pub async_lines: Vec<usize>,
@@ -145,24 +141,10 @@ impl Visit<'_> for Source {
         visit::visit_signature(self, sig);
     }
 
-    fn visit_local(&mut self, local: &syn::Local) {
-        // With `else`, the statement tests several values at once, which separate ones cannot.
-        if let (syn::Pat::Tuple(_), Some(init)) = (&local.pat, &local.init)
-            && matches!(*init.expr, Expr::Tuple(_))
-            && init.diverge.is_none()
-        {
-            self.tuple_lets.push(line_of(local));
-        }
-        visit::visit_local(self, local);
-    }
-
     fn visit_expr(&mut self, expr: &Expr) {
         match expr {
             _ if self.in_test => {}
             Expr::Async(block) => self.async_lines.push(line_of(&block.async_token)),
-            Expr::MethodCall(call) => self
-                .calls
-                .push((line_of(&call.method), call.method.to_string())),
             Expr::Lit(syn::ExprLit {
                 lit: syn::Lit::Str(text),
                 ..
