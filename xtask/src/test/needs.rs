@@ -91,6 +91,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         "conformance" | "kinds" | "network" | "pools" | "read_only" | "slow_lookups" | "stores"
         | "verify" => &[&DEBIAN_STORES, &CLOUD_STORES],
         "mixed_fleet" => &[&DEBIAN_STORES, &CLOUD_STORES, &[UserNamespaces]],
+        "stored_data" => &[&[Redis, Postgres, Sqlite], &CLOUD_STORES],
         "verify_restarts" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Galera, Pgbouncer]],
         _ => &[],
     };

@@ -70,6 +70,7 @@ mod slow_list;
 #[cfg(all(target_os = "linux", target_env = "gnu", feature = "_servers"))]
 mod slow_lookups;
 mod stalled_log;
+mod stored_data;
 #[cfg(feature = "_servers")]
 mod stores;
 mod support;
