@@ -29,7 +29,7 @@ jobs:
           - builds
           - install
           - arm64
-          - api
+          - examples
           - release
           - conformance
           - contention

@@ -36,7 +36,9 @@ const AFTER_EXAMPLE: &str = "
 ";
 
 fn main() -> io::Result<()> {
-    let root = Path::new("../..");
+    // `cargo xtask test --long examples` names the files of the last release.
+    println!("cargo::rerun-if-env-changed=LEASEHOLD_MANUAL");
+    let root = env::var_os("LEASEHOLD_MANUAL").map_or_else(|| "../..".into(), PathBuf::from);
     let mut modules = String::new();
 
     for source in SOURCES {

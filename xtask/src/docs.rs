@@ -104,11 +104,26 @@ pub fn check(
     has_redis: bool,
 ) -> io::Result<Results> {
     let files = tree::text_files(root)?;
+    let mut results = run_commands(root, &files, tmp_dir, selected, has_redis)?;
+    if selected == Blocks::WithoutCargo {
+        results.checks.extend(check_references(&files));
+    }
+    Ok(results)
+}
+
+/// Runs the `selected` blocks of the documents among `files`, with the CLI that `root` has built.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn run_commands(
+    root: &Path,
+    files: &[TextFile],
+    tmp_dir: &Path,
+    selected: Blocks,
+    has_redis: bool,
+) -> io::Result<Results> {
     let with_cargo = selected == Blocks::WithCargo;
     let mut results = Results::default();
-    if !with_cargo {
-        results.checks = check_references(&files);
-    }
 
     for file in files.iter().filter(|file| file.ends_with(".md")) {
         for block in blocks(&file.text)

@@ -40,7 +40,7 @@ pub(super) fn is_candidate(version: &str) -> bool {
     version.contains("-rc.")
 }
 
-/// Sets the version, and names the unreleased sections of the changelog and upgrade page after it.
+/// Sets the version, and names the unreleased section of the changelog after it.
 pub(super) fn set(files: &mut [TextFile], new: &str) -> io::Result<()> {
     let old = workspace_field(files, "version")?;
     if old == new {
@@ -62,28 +62,18 @@ pub(super) fn set(files: &mut [TextFile], new: &str) -> io::Result<()> {
         }
     }
 
-    // The sections get their name from the final release.
+    // The section gets its name from the final release.
     if is_candidate(new) {
         return Ok(());
     }
 
-    // These headings are missing until the first change after a release.
+    // This heading is missing until the first change after a release.
     replace(
         files,
         "CHANGELOG.md",
         "## Unreleased\n",
         &format!("## {new}\n"),
     );
-    replace(
-        files,
-        "upgrading.md",
-        " to the next release\n",
-        &format!(" to {new}\n"),
-    );
-
-    // Links follow the upgrade page's heading. GitHub leaves the dots out of an anchor.
-    let anchor = format!("-to-{})", new.replace('.', ""));
-    replace(files, ".md", "-to-the-next-release)", &anchor);
     Ok(())
 }
 

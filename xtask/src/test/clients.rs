@@ -211,7 +211,7 @@ impl GroupRun<'_> {
 
 /// Names the binary under test, and a bytecode cache outside of the source tree that hundreds of
 /// Python processes share.
-fn test_env(root: &Path) -> [(&'static str, PathBuf); 3] {
+pub(super) fn test_env(root: &Path) -> [(&'static str, PathBuf); 3] {
     [
         ("LEASEHOLD_PROGRAM", tree::debug_cli(root)),
         ("PYTHONPYCACHEPREFIX", tree::target(root).join("bytecode")),

@@ -80,11 +80,19 @@ impl Group {
     }
 
     pub fn lane(&self, long: bool) -> Lane {
-        // Maven must not run twice in one directory, and the others measure speed or load.
+        // Maven must not run twice in one directory, the released examples replace the doctests of
+        // the manual, and the others measure speed or load.
         let runs_alone = long
-            && ["java", "languages", "node/long", "page", "python"]
-                .iter()
-                .any(|name| self.is_in(name));
+            && [
+                "java",
+                "languages",
+                "node/long",
+                "page",
+                "python",
+                "released_examples",
+            ]
+            .iter()
+            .any(|name| self.is_in(name));
 
         if EXCLUSIVE.iter().any(|name| self.is_in(name)) || runs_alone {
             Lane::Exclusive
@@ -123,8 +131,7 @@ pub enum Lane {
 const CPU_BOUND: [&str; 3] = ["cross_process", "kinds", "page"];
 
 /// These groups only compute, and their result does not depend on real time.
-const BACKGROUND: [&str; 8] = [
-    "api",
+const BACKGROUND: [&str; 7] = [
     "builds",
     CROWDS,
     "features",
@@ -203,8 +210,8 @@ pub enum Kind {
     Chaos,
     /// Runs the shipped arm64 binary and the container image in a virtual machine.
     Arm64,
-    /// Compares the library's API with that of the last release.
-    Api,
+    /// Runs the examples in the manual of the last release.
+    ReleasedExamples,
     /// Compares what this build and the last release serve of the same requests.
     Traffic,
     /// Lints the result of `cargo xtask release`.
@@ -542,6 +549,14 @@ fn release_groups() -> [Group; 4] {
     let guest =
         Needs::for_all_tests(&[Tool::PythonPackages, Tool::Redis, Tool::Qemu, Tool::Buildah]);
     let linters = Needs::for_all_tests(&[Tool::Python, Tool::Go, Tool::Maven, Tool::Node]);
+    let clients = Needs::for_all_tests(&[
+        Tool::PythonPackages,
+        Tool::Redis,
+        Tool::Postgres,
+        Tool::Go,
+        Tool::Maven,
+        Tool::Node,
+    ]);
     let stores = Needs::for_all_tests(&[
         Tool::PythonPackages,
         Tool::Redis,
@@ -552,7 +567,7 @@ fn release_groups() -> [Group; 4] {
 
     [
         Group::new("arm64", Kind::Arm64, guest),
-        Group::new("api", Kind::Api, Needs::default()),
+        Group::new("released_examples", Kind::ReleasedExamples, clients),
         Group::new("release", Kind::PreparedRelease, linters),
         Group::new("traffic/comparison", Kind::Traffic, stores),
     ]
@@ -661,7 +676,12 @@ mod tests {
             [
                 &["builds", "features", "windows-lints", "macos"][..],
                 &["windows/library", "windows/cli", "windows/clients", "chaos"],
-                &["arm64", "api", "release", "traffic/comparison"],
+                &[
+                    "arm64",
+                    "released_examples",
+                    "release",
+                    "traffic/comparison"
+                ],
                 &LONG_ONLY,
                 &LONG_CLIENTS.map(|client| client.name),
                 &["etcd-3.7/faults", "etcd-3.7/suites"],

@@ -1,10 +1,10 @@
 //! `cargo xtask test`: runs all tests in one command, even on a fresh machine.
 
-mod api;
 mod arm64;
 mod binaries;
 mod clients;
 mod combinations;
+mod examples;
 mod failures;
 mod groups;
 mod install;

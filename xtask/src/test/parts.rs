@@ -34,9 +34,9 @@ pub const PARTS: [Part; 34] = [
         groups: &["arm64"],
     },
     Part {
-        name: "api",
-        description: "the Rust library's API against that of the last release",
-        groups: &["api"],
+        name: "examples",
+        description: "the examples in the manual of the last release, in each language",
+        groups: &["released_examples"],
     },
     Part {
         name: "release",
@@ -166,7 +166,7 @@ pub const PARTS: [Part; 34] = [
     },
     Part {
         name: "java-projects",
-        description: "applications that Maven and Gradle build, and the API of the last release",
+        description: "applications that Maven and Gradle build",
         groups: &["java/projects"],
     },
     Part {

@@ -114,7 +114,7 @@ impl GroupRun<'_> {
                 .concat()
             }
             Kind::Traffic => vec![self.compare_traffic()?],
-            Kind::Api => self.check_api()?,
+            Kind::ReleasedExamples => self.check_released_examples()?,
             Kind::PreparedRelease => self.check_prepared_release()?,
             Kind::Features => self.lint_features()?,
             Kind::WindowsLints => vec![self.lint_for_windows()?],
