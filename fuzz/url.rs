@@ -1,7 +1,6 @@
 //! Fuzzes the parsing and redaction of store URLs.
 #![no_main]
 
-use leasehold::diagnose::text::{redacted, without_user};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|url: &str| {
@@ -9,5 +8,4 @@ fuzz_target!(|url: &str| {
     if !url.contains("/dev") && !url.contains("/proc") {
         leasehold::fuzzing::url(url);
     }
-    let _ = (redacted(url), without_user(url));
 });

@@ -158,7 +158,7 @@ pub(crate) async fn open(
         sender.send(event);
         follow_up.into_iter().for_each(|event| sender.send(event));
     });
-    let engine = leasehold::simulation::open(url, context).await?;
+    let engine = leasehold::engines::open(url, context).await?;
     Ok(Arc::new(BuggyEngine { bug, engine, state }))
 }
 

@@ -1,33 +1,25 @@
 //! Resolves the URL of any store without connecting, for tests.
 
 use crate::engine::Context;
-use crate::engines::{
-    clean_url, etcd, kubernetes, mysql, objects, postgres, redis, sqlite, unknown_scheme, zookeeper,
-};
+use crate::engines::{etcd, kubernetes, mysql, objects, postgres, redis, sqlite, zookeeper};
 use crate::error::Error;
 use crate::url::{Scheme, Url};
 
-/// Returns where [`open`](crate::engines::open) would connect to.
-pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error> {
-    let url = &clean_url(url)?;
-    match Url::parse(url).scheme() {
-        Some(Scheme::Memory) => Ok("memory".to_owned()),
-        Some(Scheme::Sqlite) => sqlite::destination(url),
-        Some(Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster) => {
+/// Returns where [`open`](crate::engines::open) would connect to. After a ` | `, most stores add
+/// their login and other settings.
+pub(crate) fn destination(url: &Url, context: &Context) -> Result<String, Error> {
+    match url.scheme() {
+        Scheme::Memory => Ok(url.text()),
+        Scheme::Sqlite => sqlite::destination(url),
+        Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster | Scheme::Redlock => {
             redis::destination(url)
         }
-        Some(Scheme::Redlock) => {
-            let servers = redis::redlock::servers(url)?;
-            let destinations = servers.iter().map(|server| redis::destination(server));
-            Ok(destinations.collect::<Result<Vec<_>, _>>()?.join(", "))
-        }
-        Some(Scheme::Postgres) => postgres::destination(url),
-        Some(Scheme::MySql) => mysql::destination(url),
-        Some(Scheme::Etcd) => etcd::destination(url, context),
-        Some(Scheme::ZooKeeper) => zookeeper::destination(url, context),
-        Some(Scheme::Objects) => objects::destination(url),
-        Some(Scheme::Kubernetes) => kubernetes::destination(url),
-        None => Err(unknown_scheme(Url::parse(url).scheme_name())),
+        Scheme::Postgres => postgres::destination(url),
+        Scheme::MySql => mysql::destination(url),
+        Scheme::Etcd => etcd::destination(url, context),
+        Scheme::ZooKeeper => zookeeper::destination(url, context),
+        Scheme::Objects => objects::destination(url),
+        Scheme::Kubernetes => kubernetes::destination(url),
     }
 }
 
@@ -35,6 +27,7 @@ pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error>
 mod tests {
     use super::*;
     use crate::engine::{ClientInfo, EventSender};
+    use crate::engines::fallback;
     use crate::runtime::Runtime;
 
     /// A URL from a provider's console or another client, and its destination or part of its error.
@@ -264,7 +257,9 @@ mod tests {
             Err("the option \"virtual_host\""),
         ),
         ("redis://h/1?dial_timeout=3&max_retries=2", Ok("h:6379/1")),
-        ("unix:///run/redis.sock?db=0", Err("redis+unix:///PATH")),
+        ("unix://:pw@/run/redis.sock?db=1", Ok("/run/redis.sock/1")),
+        ("redis+unix:///s?username=app&password=pw", Ok("/s/0")),
+        ("unix://:pw@run/redis.sock", Err("an absolute path")),
         ("tls://h:6379", Err("for Redis write redis://HOST:PORT")),
         (
             "https://eu1-x.upstash.io",
@@ -374,12 +369,113 @@ mod tests {
         ("kubernetes://my_space", Err("kubernetes://NAMESPACE")),
     ];
 
-    fn resolve(url: &str) -> Result<String, String> {
+    fn context() -> Context {
         let runtime = Runtime::with_thread("urls").unwrap();
         let client_info = ClientInfo::this_process(None);
-        let events = EventSender::new(|_| {});
-        let context = Context::new(runtime, 1, client_info, events);
-        destination(url, &context).map_err(|error| error.to_string())
+        Context::new(runtime, 1, client_info, EventSender::new(|_| {}))
+    }
+
+    /// Returns the servers and the database, or the error.
+    fn resolve(text: &str) -> Result<String, String> {
+        let found = Url::parse(text).and_then(|url| destination(&url, &context()));
+        let found = found.map_err(|error| error.to_string())?;
+        Ok(found.split(" | ").next().unwrap().to_owned())
+    }
+
+    /// Returns each recorded connection string, and its result in the form of `describe`.
+    fn recorded() -> Vec<(String, String)> {
+        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/recorded_urls.txt");
+        let text = std::fs::read_to_string(file).unwrap();
+        let cases = text.lines().filter(|line| !line.starts_with('#'));
+        cases
+            .map(|line| line.split_once('\t').unwrap())
+            .map(|(input, result)| (serde_json::from_str(input).unwrap(), result.to_owned()))
+            .collect()
+    }
+
+    fn describe(text: &str, context: &Context) -> Result<String, Error> {
+        let url = Url::parse(text)?;
+        let mut parts = vec![
+            destination(&url, context)?,
+            format!("{:?}", url.opt_out().map(|(verify, _)| verify)),
+            url.identity(),
+            url.exact_identity(),
+            url.database_of_user().unwrap_or("-".into()),
+        ];
+
+        if url.scheme().is_redis() && !url.waits_for_replicas() {
+            let config = fallback::Config::parse(&url, Some(Url::parse("postgres://h/d")?))?;
+            let first = destination(&config.first, context)?;
+            let (_, settings) = first.split_once(" | (").unwrap();
+            parts.push(settings.split(", ").next().unwrap().to_owned());
+            parts.push(config.first_name.to_string());
+        }
+        Ok(parts.join(" | "))
+    }
+
+    #[test]
+    #[cfg(unix)]
+    fn urls_reach_the_same_locks_as_in_the_last_release() {
+        let context = context();
+        let cases = recorded();
+        assert!(cases.len() > 300);
+
+        for (text, expected) in cases {
+            let actual = describe(&text, &context);
+
+            let result = actual.as_deref().unwrap_or("rejected");
+            assert_eq!(result, expected, "{text:?}: {actual:?}");
+        }
+    }
+
+    /// The CLI passes its URL to the library and to the keeper as text.
+    #[test]
+    fn text_of_a_url_reaches_the_same_locks() {
+        let context = context();
+
+        for (text, _) in recorded() {
+            let Ok(expected) = describe(&text, &context) else {
+                continue;
+            };
+
+            let again = describe(&Url::parse(&text).unwrap().text(), &context);
+
+            assert_eq!(again, Ok(expected), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn password_is_hidden_even_if_the_url_is_rejected() {
+        let context = context();
+        let forms = [
+            "redis://u:PW@h:1/0?prefix=x",
+            "rediss+sentinel://:PW@a,b/main",
+            "redis+sentinel://a,b/main?sentinel_password=PW",
+            "redlock://u:PW@a,b,c",
+            "unix://:PW@/run/redis.sock",
+            "redis+unix:///run/redis.sock?password=PW",
+            "postgres://u:PW@h/d",
+            "postgres://h/d?user=u&password=PW",
+            "jdbc:mysql://h/d?password=PW&user=u",
+            "u:PW@tcp(h)/d",
+            "etcd://u:PW@h",
+            "s3://u:PW@b",
+        ];
+        let marks = [
+            "", "@", "/", "?", "#", ":", "&", " ", ";", "=", "%FF", " # ",
+        ];
+
+        for (form, mark) in forms.iter().flat_map(|form| marks.map(|mark| (form, mark))) {
+            let text = form.replace("PW", &format!("QQ{mark}QQ"));
+
+            let shown = Url::parse(&text).map(|url| {
+                let error = destination(&url, &context).err();
+                (url.redacted(), url.title(), url.warnings(), error)
+            });
+
+            let shown = format!("{shown:?}");
+            assert!(!shown.contains("QQ"), "{text} is shown as {shown}");
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@ use crate::destination::destination;
 use crate::engine::{ClientInfo, Context, EventSender};
 use crate::engines::{redis, zookeeper};
 use crate::runtime::Runtime;
+use crate::url::Url;
 use std::sync::OnceLock;
 
 /// Parses the URL of any store.
@@ -17,7 +18,9 @@ pub fn url(url: &str) {
             EventSender::new(|_| {}),
         )
     });
-    let _ = destination(url, context);
+    let Ok(url) = Url::parse(url) else { return };
+    let _ = (destination(&url, context), url.warnings(), url.title());
+    let _ = (url.redacted(), url.identity(), url.exact_identity());
 }
 
 /// Parses a message from a ZooKeeper server.

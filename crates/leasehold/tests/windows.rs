@@ -9,6 +9,7 @@ mod memory_store;
 mod sqlite_store;
 
 use leasehold::conformance::{Store, Suite};
+use leasehold::url::Url;
 use leasehold::{Client, ErrorKind, for_each_suite};
 
 /// Defines a module for an engine, with one test per suite, each on a fresh store.
@@ -70,7 +71,7 @@ mod redis_store {
         fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
             let options = RedisOptions::new().prefix(&self.prefix);
             Box::pin(async move {
-                RedisEngine::connect(&self.url, options, context)
+                RedisEngine::connect(&Url::parse(&self.url).unwrap(), options, context)
                     .await
                     .unwrap() as Arc<dyn Engine>
             })

@@ -17,7 +17,7 @@ use leasehold::diagnose::{Finding, diagnose, diagnose_read_only};
 /// Fails if nothing could be checked.
 pub fn run_checks(store: &Store, read_only: bool) -> Result<Vec<Finding>, Fault> {
     let runtime = new_runtime().map_err(os_fault)?;
-    let url = store.current_url();
+    let url = store.current_url().text();
     let mut findings = if read_only {
         runtime.block_on(diagnose_read_only(&url, store.fallback()))?
     } else {

@@ -4,7 +4,7 @@ use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
 use crate::output::stderr::printable;
 use crate::store::Store;
-use leasehold::diagnose::{Finding, Severity, text};
+use leasehold::diagnose::{Finding, Severity};
 use serde::Serialize;
 use std::fmt::Write;
 use textwrap::{Options, WordSplitter};
@@ -56,7 +56,7 @@ impl Report {
             checks,
             worst,
             exit_code,
-            is_secret: text::has_secret(store.url()),
+            is_secret: store.url().has_secret(),
         }
     }
 
@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     fn report(checks: Vec<Finding>) -> Report {
-        Report::new(&Store::from_url("redis://h"), checks)
+        Report::new(&Store::from_url("redis://h").unwrap(), checks)
     }
 
     #[test]

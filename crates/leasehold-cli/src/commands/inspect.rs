@@ -34,7 +34,7 @@ pub fn inspect(args: Inspect) -> Result<Code, Fault> {
     })?;
 
     // Scripts parse stdout. A lock file was already named, by its URL or by `choose_store`.
-    let is_file = store.scheme() == Some(Scheme::Sqlite);
+    let is_file = store.scheme() == Scheme::Sqlite;
     let shows_location = !args.json && !args.store.quiet && !is_file;
     if shows_location && let Some(location) = &location {
         print_message(format_args!("locks are in {}", printable(location)));

@@ -38,7 +38,7 @@ pub fn list(args: List) -> Result<Code, Fault> {
                 "the pattern hides all locks in use ({total}); it must match a whole name, as 'deploy*' matches deploy:prod"
             ));
         }
-        if !args.store.quiet && store.is_redis() && !store.url().contains("prefix=") {
+        if !args.store.quiet && store.is_redis() && store.url().option("prefix").is_none() {
             print_message(
                 "locks of other programs, such as redis-py, are not listed; to see one, add ?prefix= to the URL: leasehold inspect KEY",
             );

@@ -22,7 +22,6 @@ use crate::store::notices::MAX_NOTICES;
 use crate::store::outages::OutageReporter;
 use crate::store::unreached::UnreachedWarning;
 use leasehold::runtime::slow_lookup;
-use leasehold::url::Url;
 use leasehold::{
     Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, EventKind, Guard, HoldPolicy,
     Inspection, Instant, LockEvent, Notice, Observer,
@@ -517,7 +516,7 @@ fn wait_reason(request: &LockRequest, store: &Store, lock: &Inspection) -> Strin
         .iter()
         .all(|holder| holder.client_info().is_some_and(is_own));
 
-    let has_url_replicas = Url::parse(store.url()).waits_for_replicas();
+    let has_url_replicas = store.url().waits_for_replicas();
     let too_few_replicas = "too few replicas have confirmed it";
 
     match request.lock.durability() {

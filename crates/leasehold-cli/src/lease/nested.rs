@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn entry_matches_only_its_own_store() {
-        let store = Store::from_url("postgres://h/app?user=me@corp");
+        let store = Store::from_url("postgres://h/app?user=me@corp").unwrap();
         let entry = serde_json::json!({
             "name": "a",
             "store": store.fingerprint(),
@@ -255,15 +255,15 @@ mod tests {
         let held: OuterLock = serde_json::from_value(entry).unwrap();
 
         assert!(held.is_in(&store));
-        assert!(!held.is_in(&Store::from_url("postgres://other/app")));
-        assert!(!held.is_in(&Store::from_url("postgres://other/app?user=me@corp")));
+        assert!(!held.is_in(&Store::from_url("postgres://other/app").unwrap()));
+        assert!(!held.is_in(&Store::from_url("postgres://other/app?user=me@corp").unwrap()));
     }
 
     #[test]
     fn inner_run_cannot_take_more_permits_than_outer() {
         let held = |permits| OuterLock {
             name: "a".into(),
-            store: encode_store(&Store::from_url("redis://h"), permits),
+            store: encode_store(&Store::from_url("redis://h").unwrap(), permits),
             context_hash: "p".into(),
             exact_fingerprint: "e".into(),
             claim: "c".into(),

@@ -36,7 +36,7 @@ pub fn with_client<T>(
     let store = choose_store(options)?;
     request_once(store.connect(None), async |client| {
         // Only the client that creates an SQL table can warn about its location.
-        let is_sql = matches!(store.scheme(), Some(Scheme::MySql | Scheme::Postgres));
+        let is_sql = matches!(store.scheme(), Scheme::MySql | Scheme::Postgres);
         if is_sql && !options.quiet {
             for warning in client.warnings().iter() {
                 store.warn_once(warning);

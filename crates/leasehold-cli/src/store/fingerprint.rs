@@ -9,30 +9,22 @@ use std::fs;
 impl Store {
     /// Returns a hash that is equal for equal stores, and reveals no password.
     pub fn fingerprint(&self) -> String {
-        stable_hash(&Url::parse(&canonical_url(&self.url)).identity())
+        stable_hash(&file_identity(&self.url).unwrap_or_else(|| self.url.identity()))
     }
 
     /// Returns a hash of the whole URL but its login. [`Store::fingerprint`] is stored in tickets,
     /// so it cannot change, and it drops all text before an `@` in the path or in an option. So
     /// `postgres://one/app?user=me@corp` and `postgres://two/app?user=me@corp` share it.
     pub fn exact_fingerprint(&self) -> String {
-        let url = canonical_url(&self.url);
-        let url = if begins_with_hosts(&url) {
-            url.replace('@', "%40")
-        } else {
-            url
-        };
-        stable_hash(&Url::parse(&url).identity())
+        stable_hash(&file_identity(&self.url).unwrap_or_else(|| self.url.exact_identity()))
     }
 
     /// Hashes what the fingerprint omits although it selects the store: the user, if that names the
     /// database, and environment variables such as `KUBECONFIG`.
     pub fn context_hash(&self) -> String {
         let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let user = Url::parse(&self.url)
-            .database_of_user()
-            .map(|user| format!("@{user}"));
-        stable_hash(&(user.unwrap_or_default() + &endpoint_env(&self.url, env)))
+        let user = self.url.database_of_user().map(|user| format!("@{user}"));
+        stable_hash(&(user.unwrap_or_default() + &endpoint_env(&self.url.redacted(), env)))
     }
 }
 
@@ -42,24 +34,6 @@ pub fn stable_hash(text: &str) -> String {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });
     format!("{hash:016x}")
-}
-
-/// Returns true if hosts follow the `//`, so that the URL has no login there.
-fn begins_with_hosts(url: &str) -> bool {
-    let Some((_, rest)) = url.split_once("://") else {
-        return false;
-    };
-    let authority = rest.split(['/', '?']).next().unwrap_or_default();
-
-    // In `user:pa/ss@host`, the authority has no `@`, but `pa` is no port.
-    let is_host = |host: &str| {
-        let after_ipv6 = host.rsplit(']').next().unwrap_or_default();
-        match after_ipv6.split_once(':') {
-            Some((_, port)) => port.parse::<u16>().is_ok(),
-            None => true,
-        }
-    };
-    !authority.contains('@') && authority.split(',').all(is_host)
 }
 
 /// The environment variables that point one URL to different stores, by scheme.
@@ -86,19 +60,18 @@ fn endpoint_env(url: &str, env: impl Fn(&str) -> Option<String>) -> String {
         .collect()
 }
 
-/// Resolves the path of a `sqlite:` URL, so that it means the same file from any directory.
-fn canonical_url(url: &str) -> String {
-    let parsed = Url::parse(url);
-    if parsed.scheme() != Some(Scheme::Sqlite) {
-        return url.into();
+/// Identifies a lock file by its resolved path, which is the same from any directory. `None` for
+/// the other stores.
+fn file_identity(url: &Url) -> Option<String> {
+    if url.scheme() != Scheme::Sqlite {
+        return None;
     }
 
-    let path = parsed.path();
-    let query = parsed.query().unwrap_or_default();
+    let path = url.path();
     let full = fs::canonicalize(path)
         .or_else(|_| std::path::absolute(path))
         .unwrap_or_else(|_| path.into());
-    format!("sqlite:{}?{query}", full.display())
+    Some(format!("sqlite:{}?{}", full.display(), url.query()))
 }
 
 #[cfg(test)]
@@ -106,7 +79,7 @@ mod tests {
     use super::*;
 
     fn store(url: &str) -> Store {
-        Store::from_url(url)
+        Store::from_url(url).unwrap()
     }
 
     #[test]
@@ -169,7 +142,7 @@ mod tests {
 
     #[test]
     fn user_counts_only_if_url_has_no_database() {
-        let hash = |url: &str| Store::from_url(url).context_hash();
+        let hash = |url: &str| store(url).context_hash();
         assert_ne!(hash("postgres://one:p@h"), hash("postgres://other:p@h"));
         assert_ne!(
             hash("postgres://one@h/?schema=x"),

@@ -19,17 +19,17 @@ use crate::os::shell::HOME_VARIABLE;
 use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
 use leasehold::engines::sqlite::default_path;
-use leasehold::url::{Scheme, Url, clean_url, url_warnings};
-use leasehold::{
-    Client, ClientBuilder, Credentials, Error, EventKind, Fallback, LockEvent, Observer,
-};
+use leasehold::url::{Scheme, Url};
+use leasehold::{Client, ClientBuilder, Error, EventKind, Fallback, LockEvent, Observer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::path::{self, Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// A store by its URL. Its `Debug` shows no secret.
-#[derive(Clone, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Store {
-    url: String,
+    #[serde(serialize_with = "write_url", deserialize_with = "read_url")]
+    url: Url,
     /// The database that serves while the store is down, or [`LOCAL_UNSAFE`].
     fallback: Option<String>,
     /// The file that holds the URL with its current credentials.
@@ -37,6 +37,17 @@ pub struct Store {
     /// The warnings about the URLs as the user wrote them.
     #[serde(skip)]
     warnings: Vec<String>,
+    /// Those of `warnings` that concern the text itself, such as dropped options.
+    #[serde(skip)]
+    syntax_warnings: Vec<String>,
+}
+
+fn write_url<S: Serializer>(url: &Url, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&url.text())
+}
+
+fn read_url<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Url, D::Error> {
+    Url::parse(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
 }
 
 /// The `--fallback` value with which the process continues without a store during an outage.
@@ -44,7 +55,7 @@ const LOCAL_UNSAFE: &str = "local-unsafe";
 
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&Url::parse(&self.url).redacted())
+        f.write_str(&self.url.redacted())
     }
 }
 
@@ -56,7 +67,7 @@ impl Store {
     /// Bad usage if a file cannot be read, the URL has no scheme, or the store is `memory:`.
     pub fn choose(options: &StoreOptions) -> Result<Store, Fault> {
         let store = Store::choose_any(options)?;
-        if store.scheme() == Some(Scheme::Memory) {
+        if store.scheme() == Scheme::Memory {
             let reason = "memory: locks nothing here, since it exists only in this process; use sqlite:PATH or redis://HOST";
             return Err(Fault::usage(reason));
         }
@@ -76,36 +87,27 @@ impl Store {
     /// # Errors
     /// The other errors of [`Store::choose`].
     pub fn choose_any(options: &StoreOptions) -> Result<Store, Fault> {
-        let fallback_text = match &options.fallback {
-            Some(url) => Some(url.clone()),
-            None => url_from_env("LEASEHOLD_FALLBACK", "use no fallback")?,
+        let fallback = match &options.fallback {
+            Some(text) => Some(parse_fallback(text)?),
+            None => read_env("LEASEHOLD_FALLBACK", "use no fallback", parse_fallback)?,
         };
-        let fallback = fallback_text
-            .as_deref()
-            .map(clean_url)
-            .transpose()?
-            .map(|url| {
-                if url.eq_ignore_ascii_case(LOCAL_UNSAFE) {
-                    LOCAL_UNSAFE.to_owned()
-                } else {
-                    url
-                }
-            });
 
-        let text = match (&options.url, &options.url_file) {
-            (Some(url), _) => Some(url.clone()),
+        let url = match (&options.url, &options.url_file) {
+            (Some(text), _) => Some(parse_url(text)?),
             (None, Some(file)) => Some(url_file::first_url(file)?),
             (None, None) => {
-                url_from_env("LEASEHOLD_URL", "use the store of this user on this host")?
+                let if_unset = "use the store of this user on this host";
+                read_env("LEASEHOLD_URL", if_unset, parse_url)?
             }
         };
 
         // `sqlite:` without a path means the default file.
-        let url = clean_url(text.as_deref().unwrap_or("sqlite:"))?;
-        let is_default_file = url.split('?').next() == Some("sqlite:");
-        let store = match &*url {
-            "sqlite:" => Store::default_file(options.quiet)?,
-            _ => Store::from_user_url(url, options.quiet)?,
+        let url = url.unwrap_or_else(|| Url::for_file(String::new()));
+        let is_default_file = url.scheme() == Scheme::Sqlite && url.path().is_empty();
+        let store = if url.text() == "sqlite:" {
+            Store::default_file(options.quiet)?
+        } else {
+            Store::from_user_url(&url, options.quiet)
         };
 
         // If this user's processes may use two default files, they do not exclude each other. So
@@ -115,7 +117,7 @@ impl Store {
         }
 
         // Remember `--url-file` only if a rotated password could be read from it later.
-        let has_password = store.scheme().is_some_and(Scheme::has_password);
+        let has_password = store.scheme().has_password();
         let file = if options.url.is_none() && has_password {
             options.url_file.as_deref()
         } else {
@@ -123,16 +125,16 @@ impl Store {
         };
         let url_file = file.and_then(url_file::reusable_path);
 
-        let warnings = text
-            .iter()
-            .chain(&fallback_text)
-            .flat_map(|url| url_warnings(url))
-            .collect();
-
+        let urls = || [&url].into_iter().chain(fallback.iter().flatten());
+        let fallback_text = |database: &Option<Url>| match database {
+            Some(url) => url.text(),
+            None => LOCAL_UNSAFE.to_owned(),
+        };
         Ok(Store {
-            fallback,
+            fallback: fallback.as_ref().map(fallback_text),
             url_file,
-            warnings,
+            warnings: urls().flat_map(Url::warnings).collect(),
+            syntax_warnings: urls().flat_map(Url::syntax_warnings).cloned().collect(),
             ..store
         })
     }
@@ -156,49 +158,48 @@ impl Store {
 
     /// Returns the store in the lock file at an absolute path.
     pub fn from_file(path: &Path) -> Store {
-        Store::from_url(format!("sqlite:{}", encode_path(path)))
+        Store::new(Url::for_file(encode_path(path)))
     }
 
-    fn from_user_url(url: String, quiet: bool) -> Result<Store, Fault> {
-        if let Some(suggestion) = guess_url(&url) {
-            return Err(Fault::usage(format!(
-                "{url:?} has no scheme; did you mean {suggestion}?"
-            )));
-        }
-
-        let full = absolute_url(&url);
-        let caveat = if lacks_drive(&url) {
+    fn from_user_url(url: &Url, quiet: bool) -> Store {
+        let full = absolute_url(url);
+        let caveat = if lacks_drive(url) {
             Some("a path without a drive letter names a different lock file on each drive")
         } else {
             full.as_ref()
                 .map(|_| "a relative path names a different lock file in each directory")
         };
 
-        let url = full.unwrap_or(url);
+        let url = full.unwrap_or_else(|| url.clone());
         if let Some(caveat) = caveat
             && !quiet
         {
-            print_message(format_args!("using {}: {caveat}", Url::parse(&url).path()));
+            print_message(format_args!("using {}: {caveat}", url.path()));
         }
-        Ok(Store::from_url(url))
+        Store::new(url)
     }
 
-    /// Returns the store for a URL that was already validated.
-    pub fn from_url(url: impl Into<String>) -> Store {
+    /// Returns the store for a URL that this program has made.
+    ///
+    /// # Errors
+    /// The URL is invalid.
+    pub fn from_url(text: &str) -> Result<Store, Error> {
+        Url::parse(text).map(Store::new)
+    }
+
+    fn new(url: Url) -> Store {
         Store {
-            url: url.into(),
+            url,
             fallback: None,
             url_file: None,
             warnings: Vec::new(),
+            syntax_warnings: Vec::new(),
         }
     }
 
     /// Returns the store with another URL.
-    pub fn with_url(self, url: &str) -> Store {
-        Store {
-            url: url.into(),
-            ..self
-        }
+    pub fn with_url(self, url: Url) -> Store {
+        Store { url, ..self }
     }
 
     /// Returns the store without its fallback.
@@ -218,14 +219,7 @@ impl Store {
 
     /// Prints the warnings about the parts of the URLs that were dropped, which no check can see.
     pub fn warn_of_dropped_parts(&self) {
-        let cleaned = [&self.url].into_iter().chain(&self.fallback);
-        let remaining: Vec<String> = cleaned.flat_map(|url| url_warnings(url)).collect();
-
-        for warning in self
-            .warnings
-            .iter()
-            .filter(|warning| !remaining.contains(warning))
-        {
+        for warning in &self.syntax_warnings {
             self.warn_once(warning);
         }
     }
@@ -241,17 +235,12 @@ impl Store {
     }
 
     /// Returns the URL with the credentials that `--url-file` has now.
-    pub fn current_url(&self) -> String {
+    pub fn current_url(&self) -> Url {
         let in_file = self
             .url_file
             .as_deref()
             .map(|file| url_file::current_url(file, &self.url));
         in_file.unwrap_or_else(|| self.url.clone())
-    }
-
-    /// Returns the credentials in a URL, if it differs from this store's in nothing else.
-    pub fn credentials_in(&self, url: &str) -> Option<Credentials> {
-        Url::parse(url).credentials_for(&Url::parse(&self.url))
     }
 
     /// Returns the URL of the database that serves while the store is down, if there is one.
@@ -267,9 +256,9 @@ impl Store {
     /// Warns if the URL names a lock file that does not exist yet. A command that only reads may
     /// have a mistyped path.
     pub fn warn_if_missing(&self) {
-        let path = Path::new(Url::parse(&self.url).path());
+        let path = Path::new(self.url.path());
         // A path with an escaped character is not decoded here.
-        if self.scheme() == Some(Scheme::Sqlite) && !path.exists() && !self.url.contains('%') {
+        if self.scheme() == Scheme::Sqlite && !path.exists() && !self.url.path().contains('%') {
             print_message(format_args!(
                 "{} does not exist: nothing was locked there before",
                 path.display()
@@ -278,32 +267,31 @@ impl Store {
     }
 
     /// Returns the URL, which may hold a password.
-    pub fn url(&self) -> &str {
+    pub fn url(&self) -> &Url {
         &self.url
     }
 
-    /// Returns the kind of store; `None` for an unknown scheme.
-    pub fn scheme(&self) -> Option<Scheme> {
-        Url::parse(&self.url).scheme()
+    /// Returns the kind of store.
+    pub fn scheme(&self) -> Scheme {
+        self.url.scheme()
     }
 
     /// Names the store and its address, without a secret.
     pub fn title(&self) -> String {
-        let urls = std::iter::once(self.url()).chain(self.fallback());
-        urls.map(|url| Url::parse(url).title())
-            .collect::<Vec<_>>()
-            .join(" or ")
+        match self.fallback().and_then(|text| Url::parse(text).ok()) {
+            Some(database) => format!("{} or {}", self.url.title(), database.title()),
+            None => self.url.title(),
+        }
     }
 
     /// Returns true for Redis other than Redlock, where other programs may have locks too.
     pub fn is_redis(&self) -> bool {
-        self.scheme()
-            .is_some_and(|scheme| scheme.is_redis() && scheme != Scheme::Redlock)
+        self.scheme().is_redis() && self.scheme() != Scheme::Redlock
     }
 
     /// Explains a slow listing, on a store whose clients must read the records of free locks.
     pub fn slow_listing_cause(&self) -> Option<&'static str> {
-        match self.scheme()? {
+        match self.scheme() {
             Scheme::Objects => Some(
                 "object storage keeps an object for each free lock; a lifecycle rule can delete old ones",
             ),
@@ -338,7 +326,7 @@ impl Store {
     pub async fn connect_with(&self, mut builder: ClientBuilder) -> Result<Client, Error> {
         if self.url_file.is_some() {
             let store = self.clone();
-            let current = move || store.credentials_in(&store.current_url());
+            let current = move || store.current_url().credentials_for(&store.url);
             builder = builder.credentials(move || Ok(current().ok_or("the URL has changed")?));
         }
 
@@ -357,7 +345,7 @@ impl Store {
                 .observer(Arc::new(UnprotectedWarning)),
             Some(url) => builder.fallback(url),
         };
-        builder.connect(&self.url).await
+        builder.connect(&self.url.text()).await
     }
 }
 
@@ -375,9 +363,13 @@ impl Observer for UnprotectedWarning {
     }
 }
 
-/// Reads a URL from the environment, as written. An unusable one is an error: if it were ignored,
-/// the lock would be in another store.
-fn url_from_env(name: &str, if_unset: &str) -> Result<Option<String>, Fault> {
+/// Parses a URL from the environment. An unusable one is an error: if it were ignored, the lock
+/// would be in another store.
+fn read_env<T>(
+    name: &str,
+    if_unset: &str,
+    parse: fn(&str) -> Result<T, Error>,
+) -> Result<Option<T>, Fault> {
     let Some(value) = std::env::var_os(name) else {
         return Ok(None);
     };
@@ -385,14 +377,33 @@ fn url_from_env(name: &str, if_unset: &str) -> Result<Option<String>, Fault> {
     let value = value
         .to_str()
         .ok_or_else(|| Fault::usage(format!("{name} is not UTF-8")))?;
-    let url = clean_url(value).map_err(|error| Fault::usage(format!("{name}: {error}")))?;
-    if url.is_empty() {
+    if value.trim().is_empty() {
         return Err(Fault::usage(format!(
             "{name} is empty; unset it to {if_unset}"
         )));
     }
 
-    Ok(Some(value.to_owned()))
+    let parsed = parse(value).map_err(|error| Fault::usage(format!("{name}: {error}")))?;
+    Ok(Some(parsed))
+}
+
+/// Returns the URL of the database, or `None` for [`LOCAL_UNSAFE`].
+fn parse_fallback(text: &str) -> Result<Option<Url>, Error> {
+    if text.trim().eq_ignore_ascii_case(LOCAL_UNSAFE) {
+        return Ok(None);
+    }
+    Url::parse(text).map(Some)
+}
+
+fn parse_url(text: &str) -> Result<Url, Error> {
+    // This comes first, since a host may be named like a scheme, as in `redis:6379`.
+    let address = text.trim();
+    if let Some(suggestion) = guess_url(address) {
+        return Err(Error::config(format!(
+            "{address:?} has no scheme; did you mean {suggestion}?"
+        )));
+    }
+    Url::parse(text)
 }
 
 /// Guesses the URL for `HOST:PORT,…` from well-known ports. `None` if it may contain a password.
@@ -425,28 +436,29 @@ fn guess_url(text: &str) -> Option<String> {
 }
 
 /// Returns true for a `sqlite:` URL with a relative path.
-pub fn is_relative(url: &str) -> bool {
+pub fn is_relative(url: &Url) -> bool {
     absolute_url(url).is_some()
 }
 
 /// Returns true for a `sqlite:` URL whose Windows path starts at the root of the current drive.
-fn lacks_drive(url: &str) -> bool {
-    let path = Path::new(Url::parse(url).path());
-    url.starts_with("sqlite:") && path.has_root() && !path.is_absolute()
+fn lacks_drive(url: &Url) -> bool {
+    let path = Path::new(url.path());
+    url.scheme() == Scheme::Sqlite && path.has_root() && !path.is_absolute()
 }
 
 /// Makes the relative path of a `sqlite:` URL absolute.
-fn absolute_url(url: &str) -> Option<String> {
-    let rest = url.strip_prefix("sqlite:")?;
-    if rest.is_empty() || rest.starts_with(['/', '?', ':']) || Path::new(rest).is_absolute() {
+fn absolute_url(url: &Url) -> Option<Url> {
+    let path = url.path();
+    let is_other = path.is_empty() || path.starts_with(['/', ':']) || Path::new(path).is_absolute();
+    // What follows `sqlite://` is a host, which the engine rejects.
+    if is_other || url.scheme() != Scheme::Sqlite || url.text().starts_with("sqlite://") {
         return None;
     }
 
     // `absolute` also removes redundant parts at the start of a path, such as `./`.
-    let (relative, options) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
     let cwd = std::env::current_dir().ok()?;
-    let full = path::absolute(Path::new(&encode_path(&cwd)).join(relative)).ok()?;
-    Some(format!("sqlite:{}{options}", full.display()))
+    let full = path::absolute(Path::new(&encode_path(&cwd)).join(path)).ok()?;
+    Some(url.clone().with_path(full.display().to_string()))
 }
 
 /// Percent-encodes the characters that would end a path in a URL, or be dropped from it.
@@ -467,7 +479,7 @@ mod tests {
     use super::*;
 
     fn store(url: &str) -> Store {
-        Store::from_url(url)
+        Store::from_url(url).unwrap()
     }
 
     #[test]
@@ -538,7 +550,7 @@ mod tests {
     #[test]
     fn relative_path_becomes_absolute_and_keeps_options() {
         assert_eq!(
-            absolute_url("sqlite:./a%3f.db?fs=any"),
+            absolute_url(store("sqlite:./a%3f.db?fs=any").url()).map(|url| url.text()),
             Some(format!(
                 "sqlite:{}{}a%3f.db?fs=any",
                 cwd(),
@@ -553,7 +565,7 @@ mod tests {
             "sqlite::memory:",
             "redis://h",
         ] {
-            assert_eq!(absolute_url(other), None, "{other}");
+            assert_eq!(absolute_url(store(other).url()), None, "{other}");
         }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
-use leasehold::url::{Url, clean_url};
+use leasehold::url::Url;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -14,10 +14,10 @@ static STATE: Mutex<UrlFileState> = Mutex::new(UrlFileState {
 });
 
 struct UrlFileState {
-    /// The text that the first read returned. A pipe cannot be read a second time.
-    first: Option<String>,
+    /// The URL that the first read returned. A pipe cannot be read a second time.
+    first: Option<Url>,
     /// The latest URL that differed from the first only in its credentials.
-    last_good: Option<String>,
+    last_good: Option<Url>,
     /// The problem reported last, so that reconnect attempts do not repeat it.
     problem: Option<String>,
 }
@@ -26,20 +26,19 @@ fn state() -> MutexGuard<'static, UrlFileState> {
     STATE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Returns the URL as written in the file when this process first read it. It names the store.
+/// Returns the URL that was in the file when this process first read it. It names the store.
 ///
 /// # Errors
 /// Bad usage, if the file has no URL.
-pub fn first_url(file: &Path) -> Result<String, Fault> {
+pub fn first_url(file: &Path) -> Result<Url, Fault> {
     let mut state = state();
     if let Some(url) = &state.first {
         return Ok(url.clone());
     }
 
     let to_fault = |reason| Fault::usage(format!("--url-file {}: {reason}", file.display()));
-    let text = read_text(file).map_err(to_fault)?;
-    parse_url(&text).map_err(to_fault)?;
-    Ok(state.first.insert(text).clone())
+    let url = read_url(file).map_err(to_fault)?;
+    Ok(state.first.insert(url).clone())
 }
 
 /// Returns a path by which any process can reread the file; `None` for a pipe or a descriptor.
@@ -57,20 +56,11 @@ pub fn reusable_path(file: &Path) -> Option<PathBuf> {
 
 /// Returns the URL in the file if only its credentials differ from `first`. Otherwise warns, and
 /// returns the last such URL.
-pub fn current_url(file: &Path, first: &str) -> String {
-    let result = read_url(file)
-        .map_err(|error| error.to_string())
-        .and_then(|url| {
-            let is_same = Url::parse(&url)
-                .credentials_for(&Url::parse(first))
-                .is_some();
-            let reason = "it now names another store or other options, which need a restart";
-            if is_same {
-                Ok(url)
-            } else {
-                Err(reason.to_owned())
-            }
-        });
+pub fn current_url(file: &Path, first: &Url) -> Url {
+    let result = read_url(file).and_then(|url| match url.credentials_for(first) {
+        Some(_) => Ok(url),
+        None => Err("it now names another store or other options, which need a restart".into()),
+    });
 
     let mut state = state();
     match result {
@@ -88,11 +78,30 @@ pub fn current_url(file: &Path, first: &str) -> String {
         Err(_) => {}
     }
 
-    state.last_good.clone().unwrap_or_else(|| first.to_owned())
+    state.last_good.clone().unwrap_or_else(|| first.clone())
 }
 
-fn read_url(file: &Path) -> Result<String, String> {
-    parse_url(&read_text(file)?)
+fn read_url(file: &Path) -> Result<Url, String> {
+    let text = read_text(file)?;
+    if text.trim().is_empty() {
+        return Err("its first line is empty".into());
+    }
+
+    let url = super::parse_url(&text).map_err(|error| error.to_string())?;
+    if ends_with_stray_semicolon(&text, &url) {
+        return Err("the URL ends with ;, which is read as a part of it: remove it, or write it as %3B; the URL without it may select other locks, so first stop all clients that have used it".into());
+    }
+    Ok(url)
+}
+
+/// A `;` at the end is left over from code or from a SQL prompt, unless it ends a password.
+fn ends_with_stray_semicolon(text: &str, url: &Url) -> bool {
+    let Some(rest) = text.trim_end().strip_suffix(';') else {
+        return false;
+    };
+    let differs_in_login =
+        |other: Url| other.text() != url.text() && other.credentials_for(url).is_some();
+    !Url::parse(rest).is_ok_and(differs_in_login)
 }
 
 /// Reads the first line, or all lines of a libpq string: a later one may name the database.
@@ -110,14 +119,6 @@ fn read_text(file: &Path) -> Result<String, String> {
     }
 
     String::from_utf8(text).map_err(|_| "it is not UTF-8".to_owned())
-}
-
-fn parse_url(text: &str) -> Result<String, String> {
-    let url = clean_url(text).map_err(|error| error.to_string())?;
-    if url.is_empty() {
-        return Err("its first line is empty".into());
-    }
-    Ok(url)
 }
 
 /// True if the line starts like a libpq string, such as `host=db`. No URL does.
@@ -153,7 +154,36 @@ mod tests {
         ] {
             std::fs::write(file.path(), text).unwrap();
 
-            assert_eq!(read_url(file.path()).unwrap(), url);
+            assert_eq!(read_url(file.path()).unwrap().text(), url);
+        }
+    }
+
+    #[test]
+    fn trailing_semicolon_is_rejected_unless_in_password() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+
+        for (text, is_valid) in [
+            ("redis://:hunter2@h?prefix=app:;\n", false),
+            ("redis://h?timeout=5;", false),
+            ("postgres://u:hunter2@h/app; \r\n", false),
+            ("jdbc:mysql://h/app;", false),
+            ("host=h port=1\ndbname=app;\n", false),
+            ("sqlite:/var/lib/locks.db;\n", false),
+            ("redis://h?prefix=app:%3B\n", true),
+            ("redis://h?prefix=a;b\n", true),
+            ("redis://:hunter2;@h\n", true),
+            ("redis://h?password=hunter2;\n", true),
+            ("postgres://h/app?user=u&password=hunter2;\n", true),
+            ("host=h port=1 dbname=app password=hunter2;\n", true),
+            ("redis://h\nsecond line;\n", true),
+        ] {
+            std::fs::write(file.path(), text).unwrap();
+
+            let problem = read_url(file.path()).err().unwrap_or_default();
+
+            assert_eq!(problem.is_empty(), is_valid, "{text}: {problem}");
+            assert!(is_valid || problem.contains("ends with ;"), "{problem}");
+            assert!(!problem.contains("hunter2"), "{problem}");
         }
     }
 
@@ -164,7 +194,10 @@ mod tests {
         for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
             let bytes: Vec<u8> = text.encode_utf16().flat_map(to_bytes).collect();
             std::fs::write(file.path(), &bytes).unwrap();
-            assert_eq!(read_url(file.path()).unwrap(), "redis://h/0?prefix=größe");
+            assert_eq!(
+                read_url(file.path()).unwrap().text(),
+                "redis://h/0?prefix=größe"
+            );
 
             std::fs::write(file.path(), &bytes[..bytes.len() - 1]).unwrap();
             assert_eq!(

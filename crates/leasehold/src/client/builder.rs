@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::lock::session::ClientSession;
 use crate::observers::observer::Observer;
 use crate::runtime::{ClientLookups, Runtime};
-use crate::url::{CredentialSource, Credentials, Provider, Scheme, Url, clean_url};
+use crate::url::{CredentialSource, Credentials, Provider, Url};
 use leasehold_core::Timing;
 use std::error::Error as StdError;
 use std::fmt;
@@ -144,23 +144,18 @@ impl ClientBuilder {
     ///
     /// # Cancel safety
     /// Dropping the future closes its connections and leaves nothing in the store.
-    pub async fn connect(mut self, url: &str) -> Result<Client, Error> {
-        let mut url_warnings = crate::url::url_warnings(url);
-        let url = &clean_url(url)?;
+    pub async fn connect(self, url: &str) -> Result<Client, Error> {
+        self.connect_to(&Url::parse(url)?).await
+    }
 
-        let store_takes_password = Url::parse(url).scheme().is_some_and(Scheme::has_password);
-        let mut provider = self.credentials.take();
-        if !store_takes_password {
-            provider = None;
-        }
-        let fallback = self.fallback.take();
+    pub(crate) async fn connect_to(mut self, url: &Url) -> Result<Client, Error> {
+        let provider = self.credentials.take();
+        let provider = provider.filter(|_| url.scheme.has_password());
+        let fallback = self.fallback.as_ref().map(Fallback::database).transpose()?;
         let timing = self.timing;
 
-        if let Some(Fallback::Store(database)) = &fallback {
-            // This only rejects an invalid URL early. `open_both` cleans the URL again for its use.
-            clean_url(database)?;
-            url_warnings.extend(crate::url::url_warnings(database));
-        }
+        let urls = [url].into_iter().chain(fallback.iter().flatten());
+        let url_warnings: Vec<String> = urls.flat_map(Url::warnings).collect();
 
         let open = |context: Context| async move {
             let source = match provider {
@@ -170,9 +165,9 @@ impl ClientBuilder {
 
             let credentials = source.clone();
             let engine = match fallback {
-                Some(fallback) => {
+                Some(database) => {
                     let options = FallbackOptions {
-                        fallback,
+                        database,
                         timing,
                         credentials,
                     };

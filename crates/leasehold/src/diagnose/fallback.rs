@@ -9,6 +9,7 @@ use super::{clean_up, connect, unique_name};
 use crate::client::Client;
 use crate::error::Error;
 use crate::finding::Finding;
+use crate::url::Url;
 use std::collections::BTreeSet;
 
 /// After this many switches between the stores, locks stay in the database. The epoch is then 1022,
@@ -30,11 +31,11 @@ pub(super) fn first_store_unreachable(error: &Error) -> Finding {
 ///
 /// # Errors
 /// The database cannot be reached, or the other clients name another first store.
-pub(super) async fn run_checks(url: &str, database: &str) -> Result<Vec<Finding>, Error> {
+pub(super) async fn run_checks(url: &Url, database: &Url) -> Result<Vec<Finding>, Error> {
     let builder = Client::builder()
         .label("doctor".to_owned())
-        .fallback(database);
-    let client = builder.connect(url).await?;
+        .fallback(database.text());
+    let client = builder.connect_to(url).await?;
 
     let name = unique_name();
     let acquire_and_release = async {
@@ -90,7 +91,7 @@ fn check_switches(epoch: u16) -> Finding {
 }
 
 /// Finds lock names that are in use both by clients with the fallback and by clients without it.
-async fn check_clients(client: &Client, url: &str) -> Option<Finding> {
+async fn check_clients(client: &Client, url: &Url) -> Option<Finding> {
     let direct = connect(url).await.ok()?;
     let with_fallback = client.list().await.ok()?;
     let without = direct.list().await.ok()?;

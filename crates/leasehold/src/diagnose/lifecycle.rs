@@ -49,7 +49,7 @@ pub(super) struct FailedStep {
 ///
 /// # Errors
 /// The first step that has failed.
-pub(super) async fn run_checks(url: &str, runtime: &Runtime) -> Result<Vec<Finding>, FailedStep> {
+pub(super) async fn run_checks(url: &Url, runtime: &Runtime) -> Result<Vec<Finding>, FailedStep> {
     let first = connect(url).await.map_err(FailedStep::at_connect)?;
     let second = match connect(url).await {
         Ok(second) => second,
@@ -104,10 +104,10 @@ pub(super) async fn run_checks(url: &str, runtime: &Runtime) -> Result<Vec<Findi
 }
 
 /// Returns the TTL of a test lock, within the limit of the store at `url`.
-pub(super) fn test_ttl(url: &str) -> Duration {
-    match Url::parse(url).scheme() {
+pub(super) fn test_ttl(url: &Url) -> Duration {
+    match url.scheme() {
         #[cfg(feature = "redis")]
-        Some(crate::url::Scheme::Redlock) => crate::engines::redis::redlock::diagnose::max_ttl(url)
+        crate::url::Scheme::Redlock => crate::engines::redis::redlock::diagnose::max_ttl(url)
             .map_or(MAX_TTL, |limit| limit.min(MAX_TTL)),
         _ => MAX_TTL,
     }
@@ -241,12 +241,12 @@ fn lock_kind(id: &str) -> &str {
 /// a grant to its waiter (`should_notify`), but the waiter learnt of it late.
 fn report_success(
     id: &'static str,
-    url: &str,
+    url: &Url,
     notified_after: Duration,
     should_notify: bool,
 ) -> Finding {
     let kind = lock_kind(id);
-    let store = Url::parse(url).title();
+    let store = url.title();
     let detail = format!(
         "{store}: acquired, queued, renewed, handed off, force-released and released, with rising tokens"
     );

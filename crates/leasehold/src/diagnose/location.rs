@@ -3,15 +3,16 @@
 use crate::client::Client;
 use crate::engine::location::MISSING_FALLBACK_WARNING;
 use crate::finding::Finding;
+use crate::url::Url;
 use crate::url::ignored_settings;
 
 /// Reports where a client with these URLs keeps its locks. Other checks explain a failure.
-pub(super) async fn run_checks(url: &str, fallback: Option<&str>) -> Vec<Finding> {
+pub(super) async fn run_checks(url: &Url, fallback: Option<&Url>) -> Vec<Finding> {
     let mut builder = Client::builder().read_only(true);
     if let Some(database) = fallback {
-        builder = builder.fallback(database);
+        builder = builder.fallback(database.text());
     }
-    let Ok(client) = builder.connect(url).await else {
+    let Ok(client) = builder.connect_to(url).await else {
         return Vec::new();
     };
 
@@ -39,7 +40,7 @@ pub(super) async fn run_checks(url: &str, fallback: Option<&str>) -> Vec<Finding
     findings
 }
 
-pub(super) fn check_settings(url: &str) -> Vec<Finding> {
+pub(super) fn check_settings(url: &Url) -> Vec<Finding> {
     let title = "the locks may not be where the settings suggest";
     ignored_settings::warnings(url)
         .into_iter()

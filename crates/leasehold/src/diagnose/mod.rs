@@ -18,7 +18,7 @@ use crate::error::{Error, ErrorKind};
 use crate::finding::FindingCause;
 use crate::runtime::{self, Runtime};
 use crate::url::libpq_tls::LibpqTls;
-use crate::url::{Scheme, Url, clean_url, with_comment_hint};
+use crate::url::{Scheme, Url, with_comment_hint};
 use lifecycle::FailedStep;
 use std::time::Duration;
 
@@ -66,10 +66,10 @@ async fn run_on_thread(
     // The task below takes the guard, so the thread stops when the checks are done.
     let thread = RuntimeGuard(runtime.clone());
 
-    let url = clean_url(url)?;
-    let fallback = fallback.map(clean_url).transpose()?;
+    let url = Url::parse(url)?;
+    let fallback = fallback.map(Url::parse).transpose()?;
     let findings = runtime.spawn_with_output(async move {
-        check_all(&url, fallback.as_deref(), &thread.0, read_only).await
+        check_all(&url, fallback.as_ref(), &thread.0, read_only).await
     });
     findings
         .await
@@ -86,8 +86,8 @@ impl Drop for RuntimeGuard {
 }
 
 async fn check_all(
-    url: &str,
-    fallback: Option<&str>,
+    url: &Url,
+    fallback: Option<&Url>,
     runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
@@ -97,10 +97,10 @@ async fn check_all(
         findings.extend(location::check_settings(url));
     }
 
-    let has_location = match Url::parse(url).scheme() {
-        Some(Scheme::Memory) => false,
+    let has_location = match url.scheme() {
+        Scheme::Memory => false,
         // A lock file that is damaged or belongs to another user is not opened again.
-        Some(Scheme::Sqlite) => !findings.iter().any(forbids_locks),
+        Scheme::Sqlite => !findings.iter().any(forbids_locks),
         _ => true,
     };
     if has_location && !read_only {
@@ -112,24 +112,23 @@ async fn check_all(
 
 /// Warns if the connection to a store is not encrypted or not verified, and names the setting that
 /// causes it: one of libpq's (`from_env`), or else the URL's option that turns verification off.
-fn check_tls(url: &str) -> Option<Finding> {
-    let url = Url::parse(url);
+fn check_tls(url: &Url) -> Option<Finding> {
     let warning = url.tls_warning()?;
 
-    let from_env = LibpqTls::for_url(&url).unverified_demand;
+    let from_env = LibpqTls::for_url(url).unverified_demand;
     let title = match url.missing_tls() {
         Some(_) if from_env.is_none() => "the connection is not encrypted",
         _ => "the server's certificate is not fully verified",
     };
-    let setting = from_env.or_else(|| Some(url.opt_out()?.1.to_owned()))?;
+    let setting = from_env.or_else(|| Some(url.opt_out()?.1))?;
 
     let detail = format!("{}: {setting}", url.title());
     Some(Finding::warning("tls.verify", title, detail).means(warning))
 }
 
 async fn check_stores(
-    url: &str,
-    fallback: Option<&str>,
+    url: &Url,
+    fallback: Option<&Url>,
     runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
@@ -153,7 +152,7 @@ async fn check_stores(
 }
 
 /// Runs the engine-specific checks, and then those that acquire locks.
-async fn check_store(url: &str, runtime: &Runtime, read_only: bool) -> Result<Vec<Finding>, Error> {
+async fn check_store(url: &Url, runtime: &Runtime, read_only: bool) -> Result<Vec<Finding>, Error> {
     let (mut findings, latency_id) = match engine_checks(url, runtime, read_only).await {
         Err(error)
             if !read_only
@@ -168,11 +167,7 @@ async fn check_store(url: &str, runtime: &Runtime, read_only: bool) -> Result<Ve
         result => result.map_err(|error| with_comment_hint(error, url))?,
     };
 
-    if read_only
-        || Url::parse(url)
-            .scheme()
-            .is_none_or(|scheme| scheme == Scheme::Memory)
-    {
+    if read_only || url.scheme == Scheme::Memory {
         return Ok(findings);
     }
     if let Some(cause) = findings.iter().find(|finding| forbids_locks(finding)) {
@@ -205,7 +200,7 @@ async fn check_store(url: &str, runtime: &Runtime, read_only: bool) -> Result<Ve
 /// The store cannot even be read, and no other finding explains that.
 async fn explain_failure(
     failed: FailedStep,
-    url: &str,
+    url: &Url,
     others: &[Finding],
 ) -> Result<Finding, Error> {
     let is_explained = others
@@ -232,8 +227,8 @@ async fn explain_failure(
 ///
 /// # Errors
 /// It cannot even connect.
-async fn can_read(url: &str) -> Result<bool, Error> {
-    let client = Client::builder().read_only(true).connect(url).await?;
+async fn can_read(url: &Url) -> Result<bool, Error> {
+    let client = Client::builder().read_only(true).connect_to(url).await?;
     let inspected = client.inspect(unique_name()).await;
     client.shutdown().await;
     Ok(inspected.is_ok())
@@ -252,52 +247,58 @@ async fn can_read(url: &str) -> Result<bool, Error> {
     allow(unused_variables, reason = "the other stores need no thread")
 )]
 async fn engine_checks(
-    url: &str,
+    url: &Url,
     runtime: &Runtime,
     read_only: bool,
 ) -> Result<(Vec<Finding>, Option<&'static str>), Error> {
-    Ok(match Url::parse(url).scheme() {
+    Ok(match url.scheme() {
         // All their checks write, or need write permission.
-        Some(Scheme::Objects | Scheme::Kubernetes) if read_only => (Vec::new(), None),
+        Scheme::Objects | Scheme::Kubernetes if read_only => (Vec::new(), None),
         #[cfg(feature = "sqlite")]
-        Some(Scheme::Sqlite) => (
+        Scheme::Sqlite => (
             crate::engines::sqlite::diagnose::diagnose(url, runtime).await?,
             None,
         ),
         #[cfg(feature = "redis")]
-        Some(Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster) => (
+        Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster => (
             crate::engines::redis::diagnose::diagnose(url, runtime, read_only).await?,
             None,
         ),
         #[cfg(feature = "redis")]
-        Some(Scheme::Redlock) => (
+        Scheme::Redlock => (
             crate::engines::redis::redlock::diagnose::diagnose(url, runtime, read_only).await?,
             None,
         ),
         #[cfg(feature = "postgres")]
-        Some(Scheme::Postgres) => (
+        Scheme::Postgres => (
             crate::engines::postgres::diagnose::diagnose(url, runtime, read_only).await?,
             Some("postgres.latency"),
         ),
         #[cfg(feature = "mysql")]
-        Some(Scheme::MySql) => (
+        Scheme::MySql => (
             crate::engines::mysql::diagnose::diagnose(url, runtime).await?,
             Some("mysql.latency"),
         ),
-        Some(Scheme::Etcd) => (Vec::new(), Some("etcd.latency")),
-        Some(Scheme::ZooKeeper) => (Vec::new(), Some("zookeeper.latency")),
+        Scheme::Etcd => (Vec::new(), Some("etcd.latency")),
+        Scheme::ZooKeeper => (Vec::new(), Some("zookeeper.latency")),
         #[cfg(feature = "objects")]
-        Some(Scheme::Objects) => (
+        Scheme::Objects => (
             crate::engines::objects::diagnose::diagnose(url, runtime).await?,
             Some("objects.latency"),
         ),
         #[cfg(feature = "kubernetes")]
-        Some(Scheme::Kubernetes) => (
+        Scheme::Kubernetes => (
             crate::engines::kubernetes::diagnose::diagnose(url, runtime).await?,
             Some("kubernetes.latency"),
         ),
-        // A store in memory has no checks. An unknown scheme is an error, as for a client.
-        _ => (Client::connect(url).await.map(|_| Vec::new())?, None),
+        // A store in memory has no checks. A missing engine is an error, as for a client.
+        _ => (
+            Client::builder()
+                .connect_to(url)
+                .await
+                .map(|_| Vec::new())?,
+            None,
+        ),
     })
 }
 
@@ -322,7 +323,7 @@ fn forbids_locks(finding: &Finding) -> bool {
 }
 
 /// Measures how long it takes to acquire and release a test lock.
-async fn check_latency(url: &str, id: &'static str) -> Result<Finding, Error> {
+async fn check_latency(url: &Url, id: &'static str) -> Result<Finding, Error> {
     let client = connect(url).await?;
     let name = unique_name();
     let lock = client.mutex(&name)?;
@@ -365,10 +366,10 @@ async fn check_latency(url: &str, id: &'static str) -> Result<Finding, Error> {
     })
 }
 
-async fn connect(url: &str) -> Result<Client, Error> {
+async fn connect(url: &Url) -> Result<Client, Error> {
     Client::builder()
         .label("doctor".to_owned())
-        .connect(url)
+        .connect_to(url)
         .await
 }
 

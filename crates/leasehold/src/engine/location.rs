@@ -1,7 +1,5 @@
 //! The terms in which engines say where their locks are, so that two hosts can compare them.
 
-use crate::url::Url;
-
 /// Locks with a fallback have their own keys in Redis. With shared keys, a client that lacks the
 /// fallback would be excluded only until the first outage. This way it is never excluded, so the
 /// misconfiguration is noticed early.
@@ -19,6 +17,8 @@ pub(crate) fn describe_server(address: &str, id: Option<&str>) -> String {
 
 /// Returns an HTTP endpoint without its login and its query, which may be secret.
 pub(crate) fn public_endpoint(endpoint: &str) -> String {
-    let url = Url::parse(endpoint).without_login();
-    url.split('?').next().unwrap_or_default().to_owned()
+    let (scheme, rest) = endpoint.split_once("://").unwrap_or(("https", endpoint));
+    let after_login = rest.rsplit('@').next().unwrap_or_default();
+    let address = after_login.split('?').next().unwrap_or_default();
+    format!("{scheme}://{address}")
 }

@@ -1,4 +1,4 @@
-//! Human-readable formatting of durations, shell commands and redacted URLs.
+//! Human-readable formatting of durations and shell commands.
 
 use crate::url::Url;
 use std::time::Duration;
@@ -55,14 +55,14 @@ pub fn command_line<S: AsRef<str>>(words: impl IntoIterator<Item = S>) -> String
 
 /// Returns a `leasehold` command line for the store at `url`. Omits a URL that has secrets.
 pub fn leasehold<S: AsRef<str>>(
-    url: &str,
+    url: &Url,
     command: &str,
     words: impl IntoIterator<Item = S>,
 ) -> String {
-    let is_secret = has_secret(url);
+    let is_secret = url.has_secret();
     let mut args = vec!["leasehold".to_owned(), command.to_owned()];
     if !is_secret {
-        args.extend(["--url".to_owned(), url.to_owned()]);
+        args.extend(["--url".to_owned(), url.text()]);
     }
     args.extend(words.into_iter().map(|word| word.as_ref().to_owned()));
 
@@ -72,21 +72,6 @@ pub fn leasehold<S: AsRef<str>>(
         } else {
             ""
         }
-}
-
-/// True if the URL contains a user or a password.
-pub fn has_secret(url: &str) -> bool {
-    redacted(url) != url
-}
-
-/// Returns the URL without its secrets, for display.
-pub fn redacted(url: &str) -> String {
-    Url::parse(url).redacted()
-}
-
-/// Returns the URL without user and password.
-pub fn without_user(url: &str) -> String {
-    Url::parse(url).without_login()
 }
 
 #[cfg(test)]
@@ -105,36 +90,20 @@ mod tests {
     }
 
     #[test]
-    fn redacted_url_has_no_password() {
-        for url in [
-            "redis://u:secret@h/0",
-            "redis://:sec/ret@h",
-            "postgres://u:secret@x@h/db?a=b",
-        ] {
-            let shown = redacted(url);
-            assert!(!shown.contains("sec"), "{shown}");
-            assert!(shown.contains('h'), "{shown}");
-        }
-
-        assert_eq!(redacted("redis://h:1/0"), "redis://h:1/0");
-
-        let socket = "redis+unix:///s?db=1&user=u&password=secret&prefix=x";
-        assert_eq!(redacted(socket), "redis+unix:///s?db=1&prefix=x");
-
-        let database = "postgres://h/db?User=u&Password=secret&pass_word=secret&schema=x";
-        assert_eq!(redacted(database), "postgres://h/db?schema=x");
-
-        let sentinels = "redis+sentinel://h/n?sentinel_user=u&sentinel_password=secret";
-        assert_eq!(redacted(sentinels), "redis+sentinel://h/n");
-    }
-
-    #[test]
     fn command_includes_url_unless_it_has_secret() {
         assert_eq!(
-            leasehold("redis://h/1?prefix=x", "inspect", ["--", "a b"]),
+            leasehold(
+                &Url::parse("redis://h/1?prefix=x").unwrap(),
+                "inspect",
+                ["--", "a b"]
+            ),
             "leasehold inspect --url 'redis://h/1?prefix=x' -- 'a b'"
         );
-        let secret = leasehold("redis://u:pw@h/1", "inspect", ["--", "a"]);
+        let secret = leasehold(
+            &Url::parse("redis://u:pw@h/1").unwrap(),
+            "inspect",
+            ["--", "a"],
+        );
         assert_eq!(
             secret,
             "leasehold inspect -- a    # with the store's URL in LEASEHOLD_URL"

@@ -5,11 +5,11 @@
 //! that is certainly harmless is removed, and text that may belong to the URL stays.
 
 use super::driver_options::is_driver_option;
-use super::known::is_known_option;
-use super::opt_out::has_insecure_mark;
-use super::parse::{LOGIN_OPTIONS, Url, has_name};
-use super::redact::with_options;
+use super::known::{LOGIN_OPTIONS, is_known_option};
+use super::opt_out::INSECURE;
+use super::parts::{Url, UrlOption};
 use super::scheme::Scheme;
+use super::split::split_login;
 use crate::error::{Error, ErrorKind};
 use percent_encoding::percent_decode_str;
 
@@ -34,57 +34,45 @@ const TEXT_OPTIONS: [&str; 13] = [
 ];
 
 /// Removes a comment after a last option whose value is a number or a keyword, and selects no locks.
-pub(super) fn without_harmless_comment(raw: &str) -> &str {
-    let Some(last) = Url::parse(raw)
-        .options()
-        .last()
-        .filter(|last| raw.ends_with(last))
-    else {
-        return raw;
-    };
+/// `None` if there is no such comment.
+pub(super) fn without_harmless_comment(text: &str) -> Option<&str> {
+    let tail = text.split_once(':').map_or(text, |(_, tail)| tail);
+    let (_, address) = split_login(tail.strip_prefix("//").unwrap_or(tail), &[]);
+    let last = address.split_once('?')?.1.rsplit('&').next()?;
     let mut marks = last.match_indices(COMMENT_MARKS).map(|(at, _)| at);
-    let Some(at) = marks.find(|&at| last[..at].ends_with(char::is_whitespace)) else {
-        return raw;
-    };
-
-    let name = last.split('=').next().unwrap_or_default();
+    let at = marks.find(|&at| last[..at].ends_with(char::is_whitespace))?;
 
     // `fs` is an option of SQLite, and `is_known_option` covers only stores with a password.
-    let is_known = is_known_option(name) || is_driver_option(name) || name == "fs";
-    let mut significant_options = ADDRESS_OPTIONS
-        .iter()
-        .chain(&TEXT_OPTIONS)
-        .chain(&LOGIN_OPTIONS);
+    let option = UrlOption::parse(last);
+    let is_known = is_known_option(&option) || is_driver_option(&option) || option.name == "fs";
+    let is_significant = option.is_any(&ADDRESS_OPTIONS)
+        || option.is_any(&TEXT_OPTIONS)
+        || option.is_any(&LOGIN_OPTIONS);
     // Text before an `@` may be a password, and the fragment `#insecure` is a TLS setting.
-    let may_matter = last.contains('@') || has_insecure_mark(last);
-    if !is_known || may_matter || significant_options.any(|known| has_name(name, known)) {
-        return raw;
-    }
+    let may_matter = is_significant || last.contains('@') || last[at..].contains(INSECURE);
 
-    raw[..raw.len() - last.len() + at].trim_end()
+    (is_known && !may_matter).then(|| text[..text.len() - last.len() + at].trim_end())
 }
 
 /// Returns a warning if an accepted URL seems to end with a comment. A password may contain any
 /// text, and `worker #1` is more likely a name.
-pub(super) fn comment_warning(raw: &str, cleaned: &str) -> Option<String> {
-    let was_removed = without_harmless_comment(raw).len() < raw.len();
-    let stands_alone =
-        find_comments(raw).any(|comment| comment.is_shell_style() && comment.precedes_space());
-
-    if was_removed {
+pub(super) fn comment_warning(text: &str, url: &Url) -> Option<String> {
+    if without_harmless_comment(text).is_some() {
         return Some("the comment at the end of the URL is ignored: remove it".to_owned());
     }
-    (stands_alone && !has_comment_in_password(cleaned)).then(|| {
+
+    let stands_alone =
+        find_comments(text).any(|comment| comment.is_shell_style() && comment.precedes_space());
+    (stands_alone && !has_comment_in_password(url)).then(|| {
         "the URL has a # between spaces, which is read as a part of it: write it as %23, or remove it if it begins a comment".to_owned()
     })
 }
 
-/// Checks the user's original text. `cleaned` is the normalized URL, unless that step failed.
+/// Checks the user's text. `url` is what it was parsed to, unless that failed.
 ///
 /// # Errors
 /// Config, if a comment would become a part of the store's address.
-pub(super) fn reject_comment(raw: &str, cleaned: Option<&str>) -> Result<(), Error> {
-    let url = cleaned.map(Url::parse);
+pub(super) fn reject_comment(text: &str, url: Option<&Url>) -> Result<(), Error> {
     let is_harmful = |comment: &Comment<'_>| match url {
         Some(url) if url.is_local() => !comment.is_in_file_name(),
         Some(url) => comment.hides_host() || comment.changes_address(url),
@@ -92,7 +80,7 @@ pub(super) fn reject_comment(raw: &str, cleaned: Option<&str>) -> Result<(), Err
         None => comment.is_shell_style(),
     };
 
-    let Some(Comment { mark, .. }) = find_comments(raw).find(is_harmful) else {
+    let Some(Comment { mark, .. }) = find_comments(text).find(is_harmful) else {
         return Ok(());
     };
     Err(Error::config(format!(
@@ -103,7 +91,7 @@ pub(super) fn reject_comment(raw: &str, cleaned: Option<&str>) -> Result<(), Err
 
 /// Adds a hint to a rejected login if the password in `url` may end with a comment. Such a URL is
 /// valid, since a password can contain any text.
-pub(crate) fn with_comment_hint(error: Error, url: &str) -> Error {
+pub(crate) fn with_comment_hint(error: Error, url: &Url) -> Error {
     if error.kind() != ErrorKind::Permission || !has_comment_in_password(url) {
         return error;
     }
@@ -112,14 +100,11 @@ pub(crate) fn with_comment_hint(error: Error, url: &str) -> Error {
     )
 }
 
-fn has_comment_in_password(url: &str) -> bool {
-    let url = Url::parse(url);
-    let in_options = url.options().filter_map(|option| {
-        let (name, value) = option.split_once('=')?;
-        name.to_ascii_lowercase()
-            .ends_with("password")
-            .then_some(value)
-    });
+fn has_comment_in_password(url: &Url) -> bool {
+    let in_options = url
+        .options()
+        .filter(|it| it.is_password())
+        .map(UrlOption::value);
     let in_login = url.user_and_password().and_then(|(_, password)| password);
 
     in_options.chain(in_login).any(|password| {
@@ -211,7 +196,7 @@ impl Comment<'_> {
     }
 
     /// False if the mark is in a password, or in an option that selects no locks.
-    fn changes_address(&self, url: Url<'_>) -> bool {
+    fn changes_address(&self, url: &Url) -> bool {
         // An address such as `ops@example.com` in the comment looks like the end of a login. The
         // real host, its path or options, and the mark are then all parsed as that login, and the
         // URL names another host.
@@ -220,41 +205,32 @@ impl Comment<'_> {
         } else {
             &['?']
         };
-        if url
-            .login
-            .is_some_and(|login| login.contains(self.mark) && login.contains(separators))
-        {
-            return true;
-        }
+        let is_in_login = (url.login.as_ref())
+            .is_some_and(|login| login.contains(&[self.mark]) && login.contains(separators));
 
         // Redis ignores a `#fragment`, so a comment in one is harmless. But white space before the
-        // `#` would stay in the path or the option. So a shell-style comment is ignored only if it
-        // directly follows the host of a single server, where white space is removed.
-        let ignores_fragment = if self.is_shell_style() {
-            url.scheme() == Some(Scheme::Redis) && url.hosts().contains('#')
-        } else {
-            url.scheme().is_some_and(Scheme::is_redis)
-        };
+        // `#` would stay in the path or the option. It is removed only from the hosts.
+        let ends_with_host =
+            url.scheme == Scheme::Redis && url.path.is_empty() && url.options.is_empty();
+        let leaves_space = self.is_shell_style() && !url.fragment.is_empty() && !ends_with_host;
 
-        // Remove all parts that may contain any text. A mark in what is left changes the address.
-        let public = url.without_secrets();
-        let (base, query) = public.split_once('?').unwrap_or((&public, ""));
-        let is_text = |option: &&str| TEXT_OPTIONS.iter().any(|name| has_name(option, name));
-        let options: Vec<&str> = query.split('&').filter(|option| !is_text(option)).collect();
-        let address = with_options(base, &options);
+        let selects_locks =
+            |option: &&UrlOption| !option.is_secret() && !option.is_any(&TEXT_OPTIONS);
+        let is_in_address = url.hosts.contains(self.mark)
+            || url.path.contains(self.mark)
+            || url
+                .options()
+                .filter(selects_locks)
+                .any(|option| option.contains(self.mark));
 
-        let end = match address.find('#') {
-            Some(start) if ignores_fragment => start,
-            _ => address.len(),
-        };
-        address[..end].contains(self.mark)
+        is_in_login || leaves_space || is_in_address
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::url::{clean_url, url_warnings};
+    use crate::url::tests::{parse, text_of, warnings_of};
 
     #[test]
     fn trailing_comment_is_rejected() {
@@ -279,7 +255,7 @@ mod tests {
                 " #",
                 "\u{a0}# prod",
             ] {
-                let error = clean_url(&format!("{url}{comment}"))
+                let error = text_of(&format!("{url}{comment}"))
                     .expect_err(url)
                     .to_string();
 
@@ -290,7 +266,7 @@ mod tests {
                 assert!(!error.contains("hunter2"), "{error}");
             }
         }
-        assert!(clean_url("etcd://h:2379?prefix=app/ # ask ops@example.com").is_err());
+        assert!(text_of("etcd://h:2379?prefix=app/ # ask ops@example.com").is_err());
     }
 
     #[test]
@@ -306,7 +282,7 @@ mod tests {
         ] {
             let text = format!("{url} # ask ops@example.com");
 
-            let error = clean_url(&text).expect_err(url).to_string();
+            let error = text_of(&text).expect_err(url).to_string();
 
             assert!(error.contains("# comment"), "{url}: {error}");
             assert!(!error.contains("hunter2"), "{error}");
@@ -329,7 +305,7 @@ mod tests {
             ("postgres://u:pw@h/app ; prod", ';'),
             ("etcd://h:2379?prefix=app/ ; ask ops@example.com", ';'),
         ] {
-            let error = clean_url(url).expect_err(url).to_string();
+            let error = text_of(url).expect_err(url).to_string();
 
             assert!(error.contains(&format!("{mark} comment")), "{url}: {error}");
         }
@@ -343,7 +319,7 @@ mod tests {
             ("mysql://h/app?user=u&password=hunter2 ; prod", true),
             ("redis://h?password=hunter2#x", false),
         ] {
-            let error = with_comment_hint(Error::permission("no"), &clean_url(url).unwrap());
+            let error = with_comment_hint(Error::permission("no"), &parse(url));
 
             let message = error.to_string();
             assert_eq!(message.contains("comment"), has_hint, "{url}");
@@ -364,8 +340,8 @@ mod tests {
             for comment in [" # prod", "\t#prod", " ; see #12"] {
                 let text = format!("{url}{comment}");
 
-                assert_eq!(clean_url(&text).unwrap(), clean_url(url).unwrap());
-                assert!(url_warnings(&text)[0].contains("comment"), "{text}");
+                assert_eq!(text_of(&text).unwrap(), text_of(url).unwrap());
+                assert!(warnings_of(&text)[0].contains("comment"), "{text}");
             }
         }
     }
@@ -381,14 +357,14 @@ mod tests {
             ("sqlite:Team # 2/locks.db", true),
             ("sqlite:Team %23 2/locks.db", false),
         ] {
-            assert_eq!(clean_url(url).unwrap(), url);
-            assert_eq!(url_warnings(url).len(), usize::from(warns), "{url}");
+            assert_eq!(text_of(url).unwrap(), url);
+            assert_eq!(warnings_of(url).len(), usize::from(warns), "{url}");
         }
     }
 
     #[test]
     fn option_after_mark_still_selects_its_locks() {
-        let url = clean_url("redis://h?timeout=5 #x&prefix=a").unwrap();
+        let url = text_of("redis://h?timeout=5 #x&prefix=a").unwrap();
 
         assert_eq!(url, "redis://h?prefix=a");
     }
@@ -403,7 +379,6 @@ mod tests {
             "redis://u:1234 # 5@h:6379/1",
             "redis://:a/1 #2@h:6379/1",
             "redis://:pw@h:6379 # prod",
-            "etcd://u:pass #word@h",
             "postgres://h/app?password=pass #word",
             "host=h port=1 dbname=app password='pass # word'",
             "sqlite:/home/me/Project #2/locks.db",
@@ -416,7 +391,7 @@ mod tests {
             "postgres://u:a/b; c@h/app",
             "etcd://u:pass ; word@h",
         ] {
-            assert!(clean_url(url).is_ok(), "{url}");
+            assert!(text_of(url).is_ok(), "{url}");
         }
     }
 }

@@ -5,7 +5,7 @@
 //! and falls back to the last good result. The methods on `Url` extract the credentials from a URL
 //! that differs from the client's own only in them.
 
-use super::parse::{Url, is_same_option};
+use super::parts::{Url, UrlOption};
 use crate::error::{Error, ErrorCause, ErrorKind};
 use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
@@ -66,7 +66,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
-impl Url<'_> {
+impl Url {
     /// Returns the credentials in this URL, provided that they are its only difference from
     /// `original`. `None` if it names another store, or has other TLS settings or options.
     ///
@@ -74,56 +74,42 @@ impl Url<'_> {
     /// ```
     /// use leasehold::url::Url;
     ///
-    /// let original = Url::parse("rediss://app:old@cache");
-    /// assert!(Url::parse("rediss://app:new@cache:6379").credentials_for(&original).is_some());
-    /// assert!(Url::parse("redis://app:new@cache").credentials_for(&original).is_none());
+    /// let original = Url::parse("rediss://app:old@cache")?;
+    /// assert!(Url::parse("rediss://app:new@cache:6379")?.credentials_for(&original).is_some());
+    /// assert!(Url::parse("redis://app:new@cache")?.credentials_for(&original).is_none());
+    /// # Ok::<(), leasehold::Error>(())
     /// ```
-    pub fn credentials_for(&self, original: &Url<'_>) -> Option<Credentials> {
+    pub fn credentials_for(&self, original: &Url) -> Option<Credentials> {
         let is_same = self.settings() == original.settings()
             && self.database_of_user() == original.database_of_user();
         is_same.then(|| self.credentials())
     }
 
-    /// Returns everything but the credentials, in canonical form: the store's identity without
-    /// options, and the sorted options.
+    /// Returns everything but the credentials, in canonical form: the address and the sorted options.
     fn settings(&self) -> (String, Vec<String>) {
-        // Split the remaining text again. `None` means that it has no login.
-        let public = self.without_secrets();
-        let url = Url {
-            tail: &public,
-            ..*self
-        }
-        .split_at(None);
-
-        // Escape `@`, since `identity` would take the text before it for a login and drop it.
-        let bare = format!("{}{}", self.head, url.address.replace('@', "%40"));
-        let mut options: Vec<String> = url.options().map(str::to_owned).collect();
+        let mut url = self.without_secrets();
+        let mut options: Vec<String> = url.options().map(UrlOption::to_string).collect();
         options.sort();
-        (Url::parse(&bare).identity(), options)
+
+        url.options.clear();
+        (url.with_defaults().text(), options)
     }
 
     fn credentials(&self) -> Credentials {
-        let option = |name: &str| {
-            let mut pairs = self.options().filter_map(|option| option.split_once('='));
-            let (_, value) = pairs.find(|(key, _)| is_same_option(key, name))?;
-            // Only the options of a Redis socket URL are form-encoded.
-            let space = if self.scheme_name() == "redis+unix" {
-                " "
-            } else {
-                "+"
-            };
-            Some(decode(&value.replace('+', space)))
-        };
+        // Only the options of a Redis socket URL are form-encoded.
+        let plus = if self.is_redis_socket() { " " } else { "+" };
+        let option = |name: &str| Some(decode(&self.option(name)?.replace('+', plus)));
 
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         let (user, password) = self.user_and_password().unwrap_or_default();
+        let user_option = option("user").or_else(|| option("username"));
         let sentinel = Credentials {
             user: Some(text(option("sentinel_user").unwrap_or_default())),
             password: option("sentinel_password"),
             sentinel: None,
         };
         Credentials {
-            user: Some(text(option("user").unwrap_or_else(|| decode(user)))),
+            user: Some(text(user_option.unwrap_or_else(|| decode(user)))),
             password: password.map(decode).or_else(|| option("password")),
             sentinel: Some(Box::new(sentinel)),
         }
@@ -319,12 +305,13 @@ fn provider_error(cause: io::Error) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::url::tests::parse;
     use std::sync::mpsc::channel;
 
     #[test]
     fn only_credentials_of_url_may_change() {
         let password = |old: &str, new: &str| {
-            let fresh = Url::parse(new).credentials_for(&Url::parse(old))?;
+            let fresh = parse(new).credentials_for(&parse(old))?;
             Some(String::from_utf8(fresh.password.unwrap_or_default()).unwrap())
         };
 

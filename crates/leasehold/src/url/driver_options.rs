@@ -5,8 +5,7 @@
 //! are replaced by a single TLS option that the engines understand.
 
 use super::opt_out::{PREFER_TLS, UNVERIFIED_TLS, parse_bool};
-use super::parse::has_name;
-use super::redact::invalid_option;
+use super::parts::{Url, UrlOption};
 
 /// Options of JDBC and Go drivers that concern only the application's own statements and pools.
 #[rustfmt::skip]
@@ -30,65 +29,47 @@ const VERIFY_SWITCH: &str = "verifyServerCertificate";
 
 /// Translates a driver's options. Keeps unknown ones, so that the engine can report them. With
 /// `prefers_tls`, the driver tries TLS unless an option says otherwise.
-pub(super) fn translate_options<'a>(
-    query: &'a str,
-    prefers_tls: bool,
-    warnings: &mut Vec<String>,
-) -> Vec<&'a str> {
-    let options: Vec<&str> = query
-        .split('&')
-        .filter(|option| !option.is_empty())
-        .collect();
-    warnings.extend(
-        options
-            .iter()
-            .filter_map(|option| odd_switch_warning(query, option)),
-    );
+pub(super) fn translate_options(url: &mut Url, prefers_tls: bool) {
+    let odd_switches = url.options().filter_map(|it| odd_switch_warning(url, it));
+    url.syntax_warnings = odd_switches.collect();
 
-    let tls = tls_option(&options, prefers_tls);
-    if tls.is_none() && has_legacy_demand(&options) {
-        warnings.push("useSSL and requireSSL are ignored, since sslMode overrides them".to_owned());
+    let tls = tls_option(&url.options, prefers_tls);
+    if tls.is_none() && has_legacy_demand(&url.options) {
+        let warning = "useSSL and requireSSL are ignored, since sslMode overrides them";
+        url.syntax_warnings.push(warning.to_owned());
     }
 
-    let kept = options
-        .into_iter()
-        .filter(|option| !is_dropped(option))
-        .map(|option| {
-            let is_cleartext =
-                has_name(option, "allowCleartextPasswords") && parse_switch(option) == Some(true);
-            if is_cleartext {
-                "enable_cleartext_plugin=true"
-            } else {
-                option
-            }
-        });
-    tls.into_iter().chain(kept).collect()
+    let kept = url.options().filter(|it| !is_dropped(it)).map(|option| {
+        if option.is("allowCleartextPasswords") && parse_switch(option) == Some(true) {
+            return UrlOption::new("enable_cleartext_plugin", "true");
+        }
+        option.clone()
+    });
+    url.options = tls.map(UrlOption::parse).into_iter().chain(kept).collect();
 }
 
-/// True for the name of an option that only drivers have.
-pub(super) fn is_driver_option(option: &str) -> bool {
-    DRIVER_OPTIONS
-        .iter()
-        .chain(&LEGACY_SWITCHES)
-        .any(|name| has_name(option, name))
+/// True for an option that only drivers have.
+pub(super) fn is_driver_option(option: &UrlOption) -> bool {
+    option.is_any(DRIVER_OPTIONS) || option.is_any(&LEGACY_SWITCHES)
 }
 
 /// Returns the option that replaces the driver's switches: verified TLS, unverified TLS, or TLS
 /// only if the server offers it. `None` leaves the decision to the remaining options.
-fn tls_option(options: &[&str], prefers_tls: bool) -> Option<&'static str> {
+fn tls_option(options: &[UrlOption], prefers_tls: bool) -> Option<&'static str> {
     const VERIFIED_TLS: &str = "ssl=true";
-    let has = |name| options.iter().any(|option| has_name(option, name));
+    let has = |name| options.iter().any(|option| option.is(name));
     let switches = |name| {
-        let named = options.iter().filter(move |option| has_name(option, name));
-        named.map(|option| parse_switch(option))
+        let named = options.iter().filter(move |option| option.is(name));
+        named.map(parse_switch)
     };
     let is_on = |name| switches(name).any(|value| value == Some(true));
     let is_off = |name| switches(name).any(|value| value == Some(false));
 
-    // Earlier releases turn on verified TLS for these spellings, whatever else the string says. An
-    // upgrade must not weaken that, so they differ from `useSSL=yes` below.
-    let is_true =
-        |option: &&str| is_legacy_switch(option) && option.to_ascii_lowercase().ends_with("=true");
+    // These spellings turn on verified TLS, whatever else the string says. Users rely on that, so
+    // they must not be weakened to match `useSSL=yes` below.
+    let is_true = |option: &UrlOption| {
+        is_legacy_switch(option) && option.to_string().to_ascii_lowercase().ends_with("=true")
+    };
     if options.iter().any(is_true) || is_on("ssl") {
         return Some(VERIFIED_TLS);
     }
@@ -122,48 +103,45 @@ fn tls_option(options: &[&str], prefers_tls: bool) -> Option<&'static str> {
 
 /// True if `useSSL` or `requireSSL` turns TLS on. An unknown value counts as on, so that a typo
 /// never ends in plain text.
-fn has_legacy_demand(options: &[&str]) -> bool {
+fn has_legacy_demand(options: &[UrlOption]) -> bool {
     options
         .iter()
         .any(|option| is_legacy_switch(option) && parse_switch(option) != Some(false))
 }
 
 /// Returns a warning for a switch whose value is neither true nor false.
-fn odd_switch_warning(query: &str, option: &str) -> Option<String> {
-    let is_switch = is_legacy_switch(option) || has_name(option, VERIFY_SWITCH);
+fn odd_switch_warning(url: &Url, option: &UrlOption) -> Option<String> {
+    let is_switch = is_legacy_switch(option) || option.is(VERIFY_SWITCH);
     if !is_switch || parse_switch(option).is_some() {
         return None;
     }
 
-    let (name, value) = option.split_once('=')?;
-    Some(format!(
-        "{}; it counts as yes",
-        invalid_option(query, name, value, "true or false")
-    ))
+    let error = url.invalid_option(&option.name, option.value(), "true or false");
+    Some(format!("{error}; it counts as yes"))
 }
 
 /// True for an option that does not concern locks, or that `tls_option` has accounted for.
-fn is_dropped(option: &str) -> bool {
+fn is_dropped(option: &UrlOption) -> bool {
     is_driver_option(option)
-        || has_name(option, "ssl") && parse_switch(option) == Some(true)
-        || has_name(option, VERIFY_SWITCH) && parse_switch(option) != Some(false)
+        || option.is("ssl") && parse_switch(option) == Some(true)
+        || option.is(VERIFY_SWITCH) && parse_switch(option) != Some(false)
 }
 
-fn is_legacy_switch(option: &str) -> bool {
-    LEGACY_SWITCHES.iter().any(|name| has_name(option, name))
+fn is_legacy_switch(option: &UrlOption) -> bool {
+    option.is_any(&LEGACY_SWITCHES)
 }
 
 /// Reads a boolean option. Without a value, it is on.
-fn parse_switch(option: &str) -> Option<bool> {
-    match option.split_once('=') {
-        None | Some((_, "")) => Some(true),
-        Some((_, value)) => parse_bool(value),
+fn parse_switch(option: &UrlOption) -> Option<bool> {
+    match option.value() {
+        "" => Some(true),
+        value => parse_bool(value),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::url::{Url, clean_url, url_warnings};
+    use crate::url::tests::{parse, text_of, warnings_of};
 
     #[test]
     fn switches_select_tls_mode_and_warn_if_it_is_weak() {
@@ -198,11 +176,11 @@ mod tests {
         ] {
             let text = format!("jdbc:mysql://h/d?{options}");
 
-            let url = clean_url(&text).unwrap();
-            let actual = url_warnings(&text);
+            let url = text_of(&text).unwrap();
+            let actual = warnings_of(&text);
 
             assert_eq!(url, format!("mysql://h/d?{translated}"));
-            assert_eq!(clean_url(&url).unwrap(), url);
+            assert_eq!(text_of(&url).unwrap(), url);
             assert_eq!(actual.len(), warnings.len(), "{options}: {actual:?}");
             assert!(
                 actual.iter().zip(warnings).all(|(a, b)| a.contains(b)),
@@ -212,15 +190,15 @@ mod tests {
     }
 
     #[test]
-    fn unverified_tls_keeps_identity_of_released_versions() {
-        let url = clean_url("jdbc:mysql://h/d?useSSL=yes").unwrap();
+    fn unverified_tls_is_no_part_of_the_identity() {
+        let url = text_of("jdbc:mysql://h/d?useSSL=yes").unwrap();
 
-        assert_eq!(Url::parse(&url).identity(), "mysql://h:3306/d");
+        assert_eq!(parse(&url).identity(), "mysql://h:3306/d");
     }
 
     #[test]
     fn odd_value_after_password_is_not_shown() {
-        let warnings = url_warnings("jdbc:mysql://h/d?password=a&useSSL=QQ");
+        let warnings = warnings_of("jdbc:mysql://h/d?password=a&useSSL=QQ");
 
         assert!(
             warnings[0].starts_with("invalid useSSL \"…\""),

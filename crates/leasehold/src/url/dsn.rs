@@ -1,13 +1,12 @@
-//! Converts the connection strings of applications to URLs: JDBC, libpq and Go's MySQL driver.
+//! Converts the connection strings of applications to a `Url`: JDBC, libpq and Go's MySQL driver.
 //!
 //! Errors never repeat the whole text, since it may hold a password.
 
 use super::driver_options::translate_options;
 use super::known::is_known_option;
 use super::libpq_tls::has_tls_variable;
-
-use super::parse::{Url, has_name, is_same_option};
-use super::redact::with_options;
+use super::mistakes::reject_misplaced_opt_out;
+use super::parts::{Url, UrlOption, UserInfo, is_same_option};
 use super::scheme::Scheme;
 use crate::error::Error;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
@@ -21,92 +20,22 @@ const LOGIN_SET: &AsciiSet = &NON_ALPHANUMERIC
 /// The characters to percent-encode in an option's value, which may be a path or a list of hosts.
 const OPTION_SET: &AsciiSet = &LOGIN_SET.remove(b'/').remove(b',').remove(b':');
 
-/// Converts a connection string to a URL. Returns `None` if the text is not a connection string.
+/// Converts a connection string. Returns `None` if the text is not a connection string.
 ///
 /// # Errors
 /// Config, for a connection string that cannot be converted.
-pub(super) fn dsn_to_url(text: &str, warnings: &mut Vec<String>) -> Result<Option<String>, Error> {
+pub(super) fn parse(text: &str) -> Result<Option<Url>, Error> {
     match text.split_once(':') {
         Some((api, url)) if ["jdbc", "r2dbc"].contains(&&*api.to_ascii_lowercase()) => {
-            from_jdbc(url, warnings).map(Some)
+            from_jdbc(url).map(Some)
         }
         _ if is_libpq(text) => from_libpq(text, |name| std::env::var(name).ok()).map(Some),
-        _ => Ok(from_go_dsn(text, warnings)),
+        _ => from_go_dsn(text),
     }
-}
-
-/// Moves `?user=` and `?password=` before the host, for the stores that read them only there. A
-/// login that is already there takes precedence.
-pub(super) fn normalize_login(text: &str) -> String {
-    let url = Url::parse(text);
-    let is_redis = url.scheme().is_some_and(Scheme::is_redis);
-    let needs_login_before_host = match url.scheme() {
-        _ if url.scheme_name() == "redis+unix" => false,
-        Some(Scheme::MySql | Scheme::Etcd | Scheme::ZooKeeper) => true,
-        Some(Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster | Scheme::Redlock) => {
-            true
-        }
-        Some(Scheme::Postgres | Scheme::Objects | Scheme::Kubernetes) => false,
-        Some(Scheme::Memory | Scheme::Sqlite) | None => false,
-    };
-    if !needs_login_before_host {
-        return text.to_owned();
-    }
-
-    // Redis clients treat options as form-encoded.
-    move_login(text, is_redis)
-}
-
-/// Moves the options `user` (or `username`) and `password` before the host. `plus_is_space` is true
-/// if their values are form-encoded.
-fn move_login(text: &str, plus_is_space: bool) -> String {
-    let (bare, fragment) = text
-        .strip_suffix("#insecure")
-        .map_or((text, ""), |rest| (rest, "#insecure"));
-    let url = Url::parse(bare);
-    let mut options: Vec<&str> = url.options().collect();
-
-    let mut take = |names: &[&str]| {
-        let is_match = |option: &&str| names.iter().any(|name| has_name(option, name));
-        let (_, value) = options
-            .remove(options.iter().position(is_match)?)
-            .split_once('=')?;
-        let value = if plus_is_space {
-            value.replace('+', " ")
-        } else {
-            value.to_owned()
-        };
-        Some(encode(
-            &percent_decode_str(&value).collect::<Vec<u8>>(),
-            LOGIN_SET,
-        ))
-    };
-
-    let user = take(&["user", "username"]);
-    let password = take(&["password"]);
-    let has_login_option = user.is_some() || password.is_some();
-    if !url.has_slashes() || !has_login_option {
-        return text.to_owned();
-    }
-
-    let (url_user, url_password) = url.user_and_password().unwrap_or_default();
-    let user = Some(url_user)
-        .filter(|user| !user.is_empty())
-        .or(user.as_deref());
-    let login = format_login(
-        user.unwrap_or_default(),
-        url_password.or(password.as_deref()),
-    );
-
-    format!(
-        "{}{login}{}{fragment}",
-        url.head,
-        with_options(url.address, &options)
-    )
 }
 
 /// Reads what follows `jdbc:`.
-fn from_jdbc(text: &str, warnings: &mut Vec<String>) -> Result<String, Error> {
+fn from_jdbc(text: &str) -> Result<Url, Error> {
     let (scheme, rest) = text.split_once(':').unwrap_or_default();
     let scheme = scheme.to_ascii_lowercase();
     let rest = match (&*scheme, rest.starts_with("//")) {
@@ -118,110 +47,78 @@ fn from_jdbc(text: &str, warnings: &mut Vec<String>) -> Result<String, Error> {
             ));
         }
     };
-    let url = format!("{scheme}:{rest}");
+    let mut url = Url::split(&scheme, &rest)?;
 
     // The drivers of MySQL and PostgreSQL try TLS by default, and MariaDB's does not. For
     // PostgreSQL, a variable such as `PGSSLMODE` decides instead, if one is set.
     let prefers_tls = scheme == "mysql"
         || scheme == "postgresql" && !has_tls_variable(|name| std::env::var(name).ok());
+    translate_options(&mut url, prefers_tls);
 
-    let query = Url::parse(&url).query;
-    let base = &url[..url.len() - query.map_or(0, |options| options.len() + 1)];
-    let options = translate_options(query.unwrap_or_default(), prefers_tls, warnings);
-    let url = with_options(base, &options);
-
-    // This check must come first, because it finds the password among the options.
-    reject_split_password(&url)?;
-    Ok(move_login(&url, true))
-}
-
-/// Rejects `?password=a&b` and `?password=a&b=c`, which would show the rest of the password as an
-/// unknown option.
-pub(super) fn reject_split_password(url: &str) -> Result<(), Error> {
-    let options: Vec<&str> = Url::parse(url).options().collect();
-    for pair in options.windows(2) {
-        let name = pair[0]
-            .split('=')
-            .next()
-            .unwrap_or_default()
-            .to_ascii_lowercase();
-        let problem = match pair[1].split_once('=') {
-            _ if !name.ends_with("password") => continue,
-            // A bare `prefix` is a valid option: it selects the empty prefix.
-            None if pair[1] != "prefix" => "an option without a name",
-            Some((next, _)) if !is_known_option(next) => "an unknown option after its password",
-            _ => continue,
-        };
-
-        return Err(Error::config(format!(
-            "the URL has {problem}: write ? and & of a password as %3F and %26"
-        )));
-    }
-
-    Ok(())
+    // These checks must come first, because they find the password among the options.
+    url.reject_split_password(url.options())?;
+    reject_misplaced_opt_out(&url)?;
+    url.move_login_before_hosts(true)?;
+    Ok(url)
 }
 
 /// Converts `USER:PASSWORD@tcp(HOST:PORT)/DATABASE?OPTIONS`. The password is percent-encoded only
 /// if the string begins with `mysql://`, as migration tools write it.
-fn from_go_dsn(text: &str, warnings: &mut Vec<String>) -> Option<String> {
+fn from_go_dsn(text: &str) -> Result<Option<Url>, Error> {
     let (is_encoded, dsn) = text
         .strip_prefix("mysql://")
         .map_or((false, text), |dsn| (true, dsn));
 
     // A URL of another scheme is not converted, even if a part of it looks like Go's address.
-    let lower = dsn.to_ascii_lowercase();
-    let url = Url::parse(&lower);
-    let is_url = url.has_slashes() || (url.scheme().is_some() && url.tail.starts_with('/'));
+    let (name, after_name) = dsn.split_once(':').unwrap_or_default();
+    let name = name.to_ascii_lowercase();
+    let is_scheme = name.starts_with("redis") || Scheme::from_name(&name).is_some();
+    if after_name.starts_with("//") || is_scheme && after_name.starts_with('/') {
+        return Ok(None);
+    }
 
     // A password may contain `@`, so try each one from the right until an address follows. The last
     // candidate is a string without a login.
     let mut starts = dsn.rmatch_indices('@').map(|(at, _)| at + 1).chain([0]);
-    let (start, (network, address, rest)) = starts.find_map(|start| {
+    let parts = starts.find_map(|start| {
         // `USER@/DATABASE` omits the address, and means the default one.
-        let is_default = start > 0 && !is_encoded && url.scheme().is_none() && !url.has_slashes();
-        let default = if is_default {
-            dsn[start..].strip_prefix('/')
-        } else {
-            None
-        };
-        Some((
-            start,
-            split_go_address(&dsn[start..]).or(default.map(|rest| ("tcp", "", rest)))?,
-        ))
-    })?;
-
-    let userinfo = &dsn[..start.saturating_sub(1)];
-    let (user, password) = userinfo
-        .split_once(':')
-        .map_or((userinfo, None), |(a, b)| (a, Some(b)));
+        let may_omit = start > 0 && !is_encoded && !is_scheme;
+        let default = dsn[start..].strip_prefix('/').filter(|_| may_omit);
+        let address = split_go_address(&dsn[start..]).or(default.map(|rest| ("tcp", "", rest)))?;
+        Some((UserInfo::parse(&dsn[..start.saturating_sub(1)]), address))
+    });
     // A command or a variable assignment is not a user name.
-    if is_url || user.contains([' ', '=', '"', '\'']) {
-        return None;
-    }
-
-    let encode_part = |text: &str| {
-        if is_encoded {
-            encode(&percent_decode_str(text).collect::<Vec<u8>>(), LOGIN_SET)
-        } else {
-            encode(text.as_bytes(), LOGIN_SET)
-        }
+    let parts = parts.filter(|(login, _)| !login.user.contains([' ', '=', '"', '\'']));
+    let Some((login, (network, address, rest))) = parts else {
+        return Ok(None);
     };
-    let login = format_login(&encode_part(user), password.map(encode_part).as_deref());
 
-    let (database, options) = rest.split_once('?').unwrap_or((rest, ""));
-    let socket = format!("socket={}", encode(address.as_bytes(), OPTION_SET));
+    let encode = |text: &str| {
+        if is_encoded {
+            return encode_login(percent_decode_str(text));
+        }
+        encode_login(text.bytes())
+    };
+    let login = UserInfo {
+        user: encode(&login.user),
+        password: login.password.as_deref().map(encode),
+    };
     let host = if network == "unix" || address.is_empty() {
         "localhost"
     } else {
         address
     };
 
-    let mut options = translate_options(options, false, warnings);
-    options.extend((network == "unix").then_some(&*socket));
-    Some(with_options(
-        &format!("mysql://{login}{host}/{database}"),
-        &options,
-    ))
+    let login = login.unless_empty().map(|login| format!("{login}@"));
+    let mut url = Url::split(
+        "mysql",
+        &format!("//{}{host}/{rest}", login.unwrap_or_default()),
+    )?;
+    translate_options(&mut url, false);
+    if network == "unix" {
+        url.options.push(encode_option("socket", address));
+    }
+    Ok(Some(url))
 }
 
 /// Splits `NETWORK(ADDRESS)/REST`.
@@ -252,7 +149,7 @@ fn is_libpq(text: &str) -> bool {
     is_known && !has_separator
 }
 
-fn from_libpq(text: &str, env: impl Fn(&str) -> Option<String>) -> Result<String, Error> {
+fn from_libpq(text: &str, env: impl Fn(&str) -> Option<String>) -> Result<Url, Error> {
     let mut pairs = libpq_pairs(text).ok_or_else(|| {
         Error::config(
             "the connection string cannot be read: write KEYWORD=VALUE with spaces in between, and a value with a space in single quotes",
@@ -281,7 +178,7 @@ fn from_libpq(text: &str, env: impl Fn(&str) -> Option<String>) -> Result<String
     };
 
     let [user, password, database] = ["user", "password", "dbname"]
-        .map(|keyword| take(keyword).map(|value| encode(value.as_bytes(), LOGIN_SET)));
+        .map(|keyword| take(keyword).map(|value| encode_login(value.bytes())));
     let host = take("host");
     let port = take("port");
 
@@ -300,21 +197,21 @@ fn from_libpq(text: &str, env: impl Fn(&str) -> Option<String>) -> Result<String
         }
     };
 
-    let option =
-        |(name, value): &(&str, String)| format!("{name}={}", encode(value.as_bytes(), OPTION_SET));
-    let options: Vec<String> = pairs
-        .iter()
-        .filter(|pair| !pair.1.is_empty())
-        .map(option)
-        .collect();
-    let options: Vec<&str> = options.iter().map(String::as_str).collect();
-
-    let login = format_login(&user.unwrap_or_default(), password.as_deref());
-    let database = database.unwrap_or_default();
-    Ok(with_options(
-        &format!("postgres://{login}{address}/{database}"),
-        &options,
-    ))
+    let login = UserInfo {
+        user: user.unwrap_or_default(),
+        password,
+    };
+    pairs.retain(|(_, value)| !value.is_empty());
+    Ok(Url {
+        login: login.unless_empty(),
+        hosts: address,
+        path: format!("/{}", database.unwrap_or_default()),
+        options: pairs
+            .iter()
+            .map(|(name, value)| encode_option(name, value))
+            .collect(),
+        ..Url::new(Scheme::Postgres, "postgres", true)
+    })
 }
 
 /// Rejects a password that would be shown as a database or as an unknown option.
@@ -328,9 +225,10 @@ fn reject_misplaced_secret(pairs: &[(&str, String)]) -> Result<(), Error> {
         ));
     }
 
+    let is_unknown = |keyword| !is_known_option(&UrlOption::parse(keyword));
     if pairs
         .windows(2)
-        .any(|window| window[0].0.ends_with("password") && !is_known_option(window[1].0))
+        .any(|window| window[0].0.ends_with("password") && is_unknown(window[1].0))
     {
         return Err(Error::config(
             "the connection string has an unknown keyword after its password: write a password with a space in single quotes",
@@ -403,22 +301,21 @@ fn libpq_pairs(mut text: &str) -> Option<Vec<(&str, String)>> {
     Some(pairs)
 }
 
-fn encode(bytes: &[u8], set: &'static AsciiSet) -> String {
-    percent_encode(bytes, set).to_string()
+/// Percent-encodes a user, a password or a database name.
+pub(super) fn encode_login(bytes: impl Iterator<Item = u8>) -> String {
+    percent_encode(&bytes.collect::<Vec<u8>>(), LOGIN_SET).to_string()
 }
 
-/// Returns `USER:PASSWORD@` from encoded parts, or nothing.
-fn format_login(user: &str, password: Option<&str>) -> String {
-    match (user, password) {
-        (_, Some(password)) => format!("{user}:{password}@"),
-        ("", None) => String::new(),
-        (_, None) => format!("{user}@"),
-    }
+fn encode_option(name: &str, value: &str) -> UrlOption {
+    UrlOption::new(
+        name,
+        &percent_encode(value.as_bytes(), OPTION_SET).to_string(),
+    )
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::url::{Url, clean_url};
+    use crate::url::tests::text_of;
 
     #[test]
     fn connection_string_converts_to_equivalent_url() {
@@ -478,8 +375,8 @@ mod tests {
             ("u:p@/d", "mysql://u:p@localhost/d"),
             ("redis://:a@tcp(b)/c@h", "redis://:a%40tcp(b)%2Fc@h"),
         ] {
-            assert_eq!(clean_url(text).unwrap(), url);
-            assert_eq!(clean_url(url).unwrap(), url);
+            assert_eq!(text_of(text).unwrap(), url);
+            assert_eq!(text_of(url).unwrap(), url);
         }
     }
 
@@ -511,8 +408,8 @@ mod tests {
                 "", "@", "/", "?", "#", ":", "&", " ", "'", ";", "@tcp(", "://", ")/",
             ] {
                 let text = form.replace("PW", &format!("QQ{inner}QQ"));
-                let shown = match clean_url(&text) {
-                    Ok(url) => Url::parse(&url).redacted() + &Url::parse(&url).title(),
+                let shown = match super::Url::parse(&text) {
+                    Ok(url) => url.redacted() + &url.title(),
                     Err(error) => format!("{error:?}"),
                 };
                 assert!(!shown.contains("QQ"), "{text} is shown as {shown}");
@@ -530,7 +427,7 @@ mod tests {
             "jdbc:postgresql://h/d?password=SEK&RET=1",
             "host=h port=1 dbname=d password=SEK RET=x",
         ] {
-            let error = clean_url(text).unwrap_err().to_string();
+            let error = text_of(text).unwrap_err().to_string();
             assert!(
                 error.contains("after its password") && !error.contains("RET"),
                 "{error}"
@@ -558,7 +455,7 @@ mod tests {
             );
             assert!(super::from_libpq(&partial, |_| Some(String::new())).is_ok());
             assert_eq!(
-                super::from_libpq(whole, env).unwrap(),
+                super::from_libpq(whole, env).unwrap().text(),
                 "postgres://u@h:1/d?sslmode=prefer"
             );
         }

@@ -1,23 +1,23 @@
 //! Warns about settings that seem to select where the locks are, but do not.
 //!
-//! Applying them would separate this client from those of earlier releases. The warnings repeat no
-//! value, since a part of a password can end up anywhere in a malformed URL.
+//! Applying them would move the locks of a running fleet, so that two processes could hold one. The
+//! warnings repeat no value, since a part of a password can end up anywhere in a malformed URL.
 
-use super::parse::Url;
+use super::parts::Url;
 use super::scheme::Scheme;
-use super::settings::{StoreUrl, decode};
+use super::settings::{Settings, decode};
 
-/// Returns the warnings about a cleaned URL in this process's environment.
-pub(crate) fn warnings(url: &str) -> Vec<String> {
+/// Returns the warnings about a URL in this process's environment.
+pub(crate) fn warnings(url: &Url) -> Vec<String> {
     placeholder_warning(url)
         .into_iter()
         .chain(database_warning(url))
         .collect()
 }
 
-fn placeholder_warning(url: &str) -> Option<String> {
+fn placeholder_warning(url: &Url) -> Option<String> {
     // A password may contain any text, and the server rejects a wrong one.
-    let public = Url::parse(url).without_login();
+    let public = url.redacted();
     let (_, rest) = public.split_once("${")?;
 
     let warning = "the URL contains an unexpanded ${…}, so its locks do not exclude those of clients that expand it: write the variable's value, or %24 for a literal $";
@@ -25,19 +25,19 @@ fn placeholder_warning(url: &str) -> Option<String> {
 }
 
 /// Warns if libpq would complete a PostgreSQL URL with another database than Leasehold does.
-fn database_warning(url: &str) -> Option<String> {
-    if Url::parse(url).scheme() != Some(Scheme::Postgres) {
+fn database_warning(url: &Url) -> Option<String> {
+    if url.scheme != Scheme::Postgres {
         return None;
     }
-    let url = StoreUrl::parse(url, &["user", "dbname"]).ok()?;
-    let database = url.get("dbname").unwrap_or(url.path.trim_matches('/'));
+    let settings = Settings::new(url).ok()?;
+    let database = settings.get("dbname").unwrap_or(url.path.trim_matches('/'));
     if !database.is_empty() {
         return None;
     }
 
-    let user = match url.get("user") {
+    let user = match settings.get("user") {
         Some(user) => user.to_owned(),
-        None => decode(url.login().unwrap_or_default().0)?,
+        None => decode(url.user_and_password().unwrap_or_default().0)?,
     };
     let variable = ignored_variable(&user)?;
     let used = if user.is_empty() {

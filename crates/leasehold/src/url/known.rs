@@ -1,29 +1,10 @@
 //! The names of the options that a URL may have.
 
 use super::opt_out::{TLS_MODE_OPTIONS, is_verify_option};
-use super::parse::{LOGIN_OPTIONS, is_same_option};
+use super::parts::{Url, UrlOption};
 use super::scheme::Scheme;
 
-/// True if some store that takes a password reads or ignores an option of this name. Any other name
-/// after a password may be the rest of that password.
-pub(crate) fn is_known_option(name: &str) -> bool {
-    let mut known = STORE_OPTIONS
-        .iter()
-        .chain(REDIS_OPTIONS)
-        .chain(POSTGRES_TUNING)
-        .chain(MYSQL_TUNING)
-        .chain(FOREIGN_OPTIONS)
-        .chain(&LOGIN_OPTIONS);
-    known.any(|known| is_same_option(known, name)) || is_verify_option(name)
-}
-
-/// True for an option that only tunes a connection to a SQL database.
-pub(super) fn is_tuning_option(name: &str) -> bool {
-    let mut tuning = POSTGRES_TUNING.iter().chain(MYSQL_TUNING);
-    tuning.any(|known| is_same_option(known, name))
-}
-
-/// Returns the options that this store reads, and those that would matter to any store.
+/// Returns the options that Leasehold reads for a URL's store.
 ///
 /// An option that is missing here may be dropped with only a warning. So each store has an arm,
 /// and a new store does not compile without one.
@@ -31,24 +12,103 @@ pub(super) fn is_tuning_option(name: &str) -> bool {
     clippy::wildcard_enum_match_arm,
     clippy::match_wildcard_for_single_variants
 )]
-pub(super) fn options_of(scheme: Scheme) -> impl Iterator<Item = &'static str> {
-    let own: &[&str] = match scheme {
-        Scheme::Postgres => POSTGRES_TUNING,
-        Scheme::MySql => MYSQL_TUNING,
-        Scheme::Objects => &["account", "credentials", "endpoint", "profile", "region"],
-        Scheme::Kubernetes => &["context", "in_cluster", "kubeconfig", "lease_names"],
-        Scheme::Sqlite => &["fs"],
-        Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster | Scheme::Redlock => {
-            REDIS_OPTIONS
-        }
-        Scheme::Memory | Scheme::Etcd | Scheme::ZooKeeper => &[],
+pub(super) fn settings_of(url: &Url) -> Vec<&'static str> {
+    let redis = |own: &[&'static str]| {
+        let files: &[&str] = if url.is_redis_with_tls() {
+            &TLS_FILES
+        } else {
+            &[]
+        };
+        [&["replicas", "prefix", "db"], files, own].concat()
     };
-    let shared = STORE_OPTIONS
-        .iter()
-        .chain(&LOGIN_OPTIONS)
-        .chain(&TLS_MODE_OPTIONS);
-    own.iter().chain(shared).copied()
+
+    match url.scheme {
+        Scheme::Memory => Vec::new(),
+        Scheme::Sqlite => vec!["fs"],
+        Scheme::Redis if url.is_redis_socket() => redis(&["user", "password"]),
+        Scheme::Redis | Scheme::RedisCluster => redis(&[]),
+        Scheme::RedisSentinel => redis(&SENTINEL_LOGIN),
+        Scheme::Redlock => redis(&["max_ttl"]),
+        Scheme::Postgres => [POSTGRES_SETTINGS, POSTGRES_TUNING, &TLS_FILES].concat(),
+        Scheme::MySql => [MYSQL_SETTINGS, &TLS_FILES].concat(),
+        Scheme::Etcd => vec!["prefix", "tls", "ca", "cert", "key"],
+        Scheme::ZooKeeper => vec!["tls", "ca", "cert", "key"],
+        Scheme::Objects => vec![
+            "endpoint",
+            "region",
+            "credentials",
+            "profile",
+            "account",
+            "ca",
+        ],
+        Scheme::Kubernetes => vec!["context", "kubeconfig", "in_cluster", "lease_names"],
+    }
 }
+
+/// Returns the options that a URL's store or its driver reads, and those that would matter to any
+/// store.
+pub(super) fn important_options(url: &Url) -> Vec<&'static str> {
+    let mut options = [
+        &settings_of(url),
+        STORE_OPTIONS,
+        &LOGIN_OPTIONS,
+        &TLS_MODE_OPTIONS,
+    ]
+    .concat();
+    if url.scheme == Scheme::MySql {
+        options.extend(MYSQL_TUNING);
+    }
+    options
+}
+
+/// True if some store that takes a password reads or ignores an option of this name. Any other name
+/// after a password may be the rest of that password.
+pub(super) fn is_known_option(option: &UrlOption) -> bool {
+    let lists = [
+        STORE_OPTIONS,
+        FOREIGN_OPTIONS,
+        &LOGIN_OPTIONS,
+        &["replicas"],
+    ];
+    lists.iter().any(|names| option.is_any(names))
+        || is_tuning_option(option)
+        || is_verify_option(option)
+}
+
+/// True for an option that only tunes a connection to a SQL database.
+pub(super) fn is_tuning_option(option: &UrlOption) -> bool {
+    option.is_any(POSTGRES_TUNING) || option.is_any(MYSQL_TUNING)
+}
+
+/// The options that hold a user or a password. Their values may contain an `@`.
+pub(super) const LOGIN_OPTIONS: [&str; 9] = [
+    "user",
+    "username",
+    "pass",
+    "passwd",
+    "pwd",
+    "password",
+    "sentinel_user",
+    "sentinel_password",
+    "sslpassword",
+];
+
+pub(super) const SENTINEL_LOGIN: [&str; 2] = ["sentinel_user", "sentinel_password"];
+
+const TLS_FILES: [&str; 3] = ["ca", "cert", "key"];
+
+#[rustfmt::skip]
+const POSTGRES_SETTINGS: &[&str] = &[
+    "channel_binding", "dbname", "host", "hostaddr", "load_balance_hosts", "lock_schema",
+    "passfile", "password", "port", "schema", "ssl", "sslaccept", "sslcert", "sslkey", "sslmode",
+    "sslnegotiation", "sslrootcert", "tls", "user",
+];
+
+/// MySQL's driver reads all other options.
+#[rustfmt::skip]
+const MYSQL_SETTINGS: &[&str] = &[
+    "ssl", "sslaccept", "ssl-ca", "ssl-cert", "ssl-key", "ssl-mode", "tls", "unix_socket",
+];
 
 /// The options of the stores that take a password, except for those that only tune a connection.
 #[rustfmt::skip]
@@ -61,9 +121,7 @@ const STORE_OPTIONS: &[&str] = &[
     "verify_ca", "verify_identity",
 ];
 
-/// The options whose names, and near misses, mean nothing to the other stores.
-const REDIS_OPTIONS: &[&str] = &["replicas"];
-
+/// Leasehold applies only `connect_timeout` and `options`: locks need fixed values for the others.
 #[rustfmt::skip]
 const POSTGRES_TUNING: &[&str] = &[
     "application_name", "connect_timeout", "keepalives", "keepalives_idle", "keepalives_interval",
@@ -79,8 +137,7 @@ const MYSQL_TUNING: &[&str] = &[
 ];
 
 /// The pool, timeout and encoding options of other clients. They select neither the server nor its
-/// locks. No engine has ever had an option of such a name, except for PostgreSQL's
-/// `connect_timeout`. [`is_same_option`] matches their other spellings.
+/// locks. No engine has an option of such a name, except for PostgreSQL's `connect_timeout`.
 pub(super) const FOREIGN_OPTIONS: &[&str] = &[
     "allowMultiQueries",
     "allowNativePasswords",
@@ -190,3 +247,20 @@ pub(super) const FOREIGN_OPTIONS: &[&str] = &[
     "write_timeout",
     "zeroDateTimeBehavior",
 ];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_setting_may_follow_a_password() {
+        for scheme in "redis+unix rediss+sentinel redlock postgres mysql etcd zookeeper".split(' ')
+        {
+            let url = Url::parse(&format!("{scheme}:")).unwrap();
+
+            for name in settings_of(&url) {
+                assert!(is_known_option(&UrlOption::parse(name)), "{name}");
+            }
+        }
+    }
+}

@@ -7,10 +7,9 @@
 //! cannot express. A *demand* is a setting that requires TLS, kept as `NAME=VALUE` for messages.
 
 use super::opt_out::is_prefer_tls;
-use super::parse::Url;
-use super::redact::invalid_option;
+use super::parts::{Url, UrlOption};
 use super::scheme::Scheme;
-use super::settings::StoreUrl;
+use super::settings::Settings;
 use crate::error::Error;
 use crate::net::Verify;
 use crate::runtime::system::user_paths;
@@ -40,30 +39,23 @@ pub(crate) struct LibpqTls {
 impl LibpqTls {
     /// Returns the effects of this process's environment on `url`. There are none for another
     /// store, or for invalid settings, which the engine reports.
-    pub(crate) fn for_url(url: &Url<'_>) -> LibpqTls {
-        #[rustfmt::skip]
-        const OPTIONS: &[&str] = &[
-            "ca", "cert", "channel_binding", "host", "key", "ssl", "sslaccept", "sslcert", "sslkey",
-            "sslmode", "sslrootcert", "tls",
-        ];
-
-        if url.scheme() != Some(Scheme::Postgres) {
+    pub(crate) fn for_url(url: &Url) -> LibpqTls {
+        if url.scheme != Scheme::Postgres {
             return LibpqTls::default();
         }
 
-        let parsed = StoreUrl::parse(&format!("{}{}", url.head, url.tail), OPTIONS);
         let env = |name: &str| std::env::var(name).ok();
-        parsed
-            .and_then(|mut parsed| LibpqTls::apply(&mut parsed, env))
+        Settings::new(url)
+            .and_then(|mut settings| LibpqTls::apply(&mut settings, env))
             .unwrap_or_default()
     }
 
-    /// Completes the options of `url` from the environment. Those that it has take precedence.
+    /// Completes `settings` from the environment. Those of the URL take precedence.
     ///
     /// # Errors
     /// Config, for an unknown `PGSSLMODE`, and for a demand that would end in plain text.
     pub(crate) fn apply(
-        url: &mut StoreUrl,
+        settings: &mut Settings<'_>,
         env: impl Fn(&str) -> Option<String>,
     ) -> Result<LibpqTls, Error> {
         let env = &|name: &str| env(name).filter(|value| !value.is_empty());
@@ -71,11 +63,11 @@ impl LibpqTls {
 
         // `requires_tls` is evaluated before and after the environment has added its options,
         // because the rules for verification depend on which of the two requires TLS.
-        let is_required_by_url = requires_tls(url)?;
+        let is_required_by_url = requires_tls(settings)?;
 
-        let mode_demand = tls.apply_mode(url, env)?;
-        let binding_demand = tls.apply_channel_binding(url, env)?;
-        let is_required = requires_tls(url)?;
+        let mode_demand = tls.apply_mode(settings, env)?;
+        let binding_demand = tls.apply_channel_binding(settings, env)?;
+        let is_required = requires_tls(settings)?;
         if demands_gssapi(env) && !is_required {
             return Err(Error::config(
                 "PGGSSENCMODE requires GSSAPI encryption, which is not supported: add sslmode=verify-full to the URL, or unset the variable",
@@ -83,49 +75,53 @@ impl LibpqTls {
         }
 
         // A Unix socket has no TLS.
-        if !(is_required || url.prefers_tls) || has_only_sockets(url) {
+        if !(is_required || settings.prefers_tls) || has_only_sockets(settings) {
             return Ok(tls);
         }
 
         if let Some(demand) = mode_demand.or(binding_demand) {
-            tls.apply_roots(url, demand, env);
+            tls.apply_roots(settings, demand, env);
         } else if is_required_by_url {
-            tls.apply_roots_to_verifying_url(url, env);
+            tls.apply_roots_to_verifying_url(settings, env);
         }
-        complete_key_pair(url, env);
+        complete_key_pair(settings, env);
 
-        // A server may reject a certificate that is meant for another one, so a URL that worked
-        // without the default file must not start to use it.
-        tls.apply_client_cert(url, !is_required_by_url, env);
+        // A server may reject a certificate that is meant for another one, so a URL that turns TLS
+        // on by itself does not use the default file.
+        tls.apply_client_cert(settings, !is_required_by_url, env);
         tls.apply_restrictions(env);
         Ok(tls)
     }
 
     /// Sets `sslmode`, unless the URL decides on TLS. Returns the variable that demands TLS.
-    fn apply_mode(&mut self, url: &mut StoreUrl, env: Env<'_>) -> Result<Option<String>, Error> {
-        if url.specifies_tls() {
+    fn apply_mode(
+        &mut self,
+        settings: &mut Settings<'_>,
+        env: Env<'_>,
+    ) -> Result<Option<String>, Error> {
+        if settings.specifies_tls() {
             return Ok(None);
         }
         let Some((mode, variable)) = mode_from(env) else {
-            url.prefers_tls = has_tls_variable(env);
+            settings.prefers_tls = has_tls_variable(env);
             return Ok(None);
         };
 
         match &*mode.to_ascii_lowercase() {
             "disable" => return Ok(None),
-            _ if is_prefer_tls(&format!("sslmode={mode}")) => {
-                url.prefers_tls = true;
+            _ if is_prefer_tls(&UrlOption::new("sslmode", &mode)) => {
+                settings.prefers_tls = true;
                 return Ok(None);
             }
             // This mode is from node-postgres.
             "no-verify" => {
-                url.verify = Verify::Nothing;
-                url.set_default("sslmode", "require".to_owned());
+                settings.verify = Verify::Nothing;
+                settings.set_default("sslmode", "require".to_owned());
             }
             mode @ ("require" | "verify-ca" | "verify-full") => {
-                url.set_default("sslmode", mode.to_owned());
+                settings.set_default("sslmode", mode.to_owned());
             }
-            _ => return Err(invalid_option("", "PGSSLMODE", &mode, SSL_MODES)),
+            _ => return Err(settings.url.invalid_option("PGSSLMODE", &mode, SSL_MODES)),
         }
 
         self.requirements.push(variable.clone());
@@ -135,37 +131,38 @@ impl LibpqTls {
     /// Returns the setting that demands TLS, if only channel binding does.
     fn apply_channel_binding(
         &mut self,
-        url: &mut StoreUrl,
+        settings: &mut Settings<'_>,
         env: Env<'_>,
     ) -> Result<Option<String>, Error> {
         let mut demand = "channel_binding=require".to_owned();
         if let Some(binding) = env("PGCHANNELBINDING")
-            && url.get("channel_binding").is_none()
+            && settings.get("channel_binding").is_none()
         {
             demand = format!("PGCHANNELBINDING={binding}");
             if !["disable", "prefer"].contains(&&*binding) {
                 self.requirements.push(demand.clone());
             }
-            url.set_default("channel_binding", binding);
+            settings.set_default("channel_binding", binding);
         }
 
-        let binds_channel = url
+        let binds_channel = settings
             .get("channel_binding")
             .is_some_and(|value| value.eq_ignore_ascii_case("require"));
-        if !binds_channel || !url.prefers_tls || requires_tls(url)? {
+        if !binds_channel || !settings.prefers_tls || requires_tls(settings)? {
             return Ok(None);
         }
-        url.set_default("sslmode", "require".to_owned());
+        settings.set_default("sslmode", "require".to_owned());
         Ok(Some(demand))
     }
 
     /// Chooses the root certificates and the verification if `demand`, and not the URL's own TLS
     /// option, has turned TLS on. As in libpq, `require` then verifies the chain if there is a root
     /// certificate, and else nothing.
-    fn apply_roots(&mut self, url: &mut StoreUrl, demand: String, env: Env<'_>) {
+    fn apply_roots(&mut self, settings: &mut Settings<'_>, demand: String, env: Env<'_>) {
         // `is_lenient` is true if that rule applies. It does not with `sslaccept=strict`, by which
         // the URL asks for full verification.
-        let is_lenient = url.get("sslmode") == Some("require") && url.get("sslaccept").is_none();
+        let is_lenient =
+            settings.get("sslmode") == Some("require") && settings.get("sslaccept").is_none();
         let named = env("PGSSLROOTCERT");
         let file = match named {
             Some(file) if is_lenient => Some(file).filter(|file| file == "system" || exists(file)),
@@ -173,51 +170,51 @@ impl LibpqTls {
             None => default_file("root.crt", env),
         };
         if let Some(file) = file
-            && url.ca_file().is_none()
+            && settings.ca_file().is_none()
         {
-            url.set_default("sslrootcert", file);
+            settings.set_default("sslrootcert", file);
         }
 
         // `has_opt_out` is true if the user has turned verification off explicitly.
-        let has_opt_out = url.verify == Verify::Nothing;
-        match url.ca_file() {
+        let has_opt_out = settings.verify == Verify::Nothing;
+        match settings.ca_file() {
             _ if !is_lenient => {}
-            None => url.verify = Verify::Nothing,
+            None => settings.verify = Verify::Nothing,
             Some("system") => {}
-            Some(_) => url.verify = url.verify.min(Verify::Chain),
+            Some(_) => settings.verify = settings.verify.min(Verify::Chain),
         }
-        if url.verify == Verify::Nothing && (is_lenient || !has_opt_out) {
+        if settings.verify == Verify::Nothing && (is_lenient || !has_opt_out) {
             self.unverified_demand = Some(demand);
         }
     }
 
     /// Chooses the root certificates for a URL that itself turns TLS on, and so always verifies the
     /// server. Without a root certificate, it verifies against the system's roots.
-    fn apply_roots_to_verifying_url(&mut self, url: &mut StoreUrl, env: Env<'_>) {
-        if url.ca_file().is_some() {
+    fn apply_roots_to_verifying_url(&mut self, settings: &mut Settings<'_>, env: Env<'_>) {
+        if settings.ca_file().is_some() {
             return;
         }
 
         if let Some(file) = env("PGSSLROOTCERT") {
             if exists(&file) {
                 self.requirements.push(format!("PGSSLROOTCERT={file}"));
-                url.set_default("sslrootcert", file);
+                settings.set_default("sslrootcert", file);
             }
         } else if let Some(file) = default_file("root.crt", env) {
             // The default file may be meant for another server, so the system's roots are trusted
             // too. But not with `verify-ca`, which accepts any host name: every site with a public
             // certificate could then pose as this one.
-            let mode = url.get("sslmode").unwrap_or_default();
+            let mode = settings.get("sslmode").unwrap_or_default();
             self.adds_system_roots = !mode.eq_ignore_ascii_case("verify-ca");
-            url.set_default("sslrootcert", file);
+            settings.set_default("sslrootcert", file);
         }
     }
 
     /// As in libpq, a missing certificate is no error: the server may not ask for one.
-    fn apply_client_cert(&mut self, url: &StoreUrl, uses_default: bool, env: Env<'_>) {
+    fn apply_client_cert(&mut self, settings: &Settings<'_>, uses_default: bool, env: Env<'_>) {
         let is_in_url = ["cert", "sslcert", "key", "sslkey"]
             .iter()
-            .any(|name| url.get(name).is_some());
+            .any(|name| settings.get(name).is_some());
         if is_in_url || env("PGSSLCERTMODE").is_some_and(|mode| mode == "disable") {
             return;
         }
@@ -269,8 +266,8 @@ impl LibpqTls {
 }
 
 /// libpq takes a certificate from the URL and its key from the environment, or the reverse.
-fn complete_key_pair(url: &mut StoreUrl, env: Env<'_>) {
-    let has_any = |names: [&str; 2]| names.iter().any(|name| url.get(name).is_some());
+fn complete_key_pair(settings: &mut Settings<'_>, env: Env<'_>) {
+    let has_any = |names: [&str; 2]| names.iter().any(|name| settings.get(name).is_some());
     let has_cert = has_any(["cert", "sslcert"]);
     let has_key = has_any(["key", "sslkey"]);
 
@@ -280,7 +277,7 @@ fn complete_key_pair(url: &mut StoreUrl, env: Env<'_>) {
         _ => return,
     };
     if let Some(file) = env(variable).or_else(|| default_file(default, env)) {
-        url.set_default(option, file);
+        settings.set_default(option, file);
     }
 }
 
@@ -310,15 +307,18 @@ fn demands_gssapi(env: Env<'_>) -> bool {
 }
 
 /// True if the options so far rule out plain text. The engine rejects an unknown `sslmode`.
-fn requires_tls(url: &StoreUrl) -> Result<bool, Error> {
-    let has_mode = url
+fn requires_tls(settings: &Settings<'_>) -> Result<bool, Error> {
+    let has_mode = settings
         .get("sslmode")
         .is_some_and(|mode| !mode.eq_ignore_ascii_case("disable"));
-    Ok(url.turns_tls_on()? || has_mode)
+    Ok(settings.turns_tls_on()? || has_mode)
 }
 
-fn has_only_sockets(url: &StoreUrl) -> bool {
-    let hosts = url.get("host").unwrap_or(&url.hosts).to_ascii_lowercase();
+fn has_only_sockets(settings: &Settings<'_>) -> bool {
+    let hosts = settings
+        .get("host")
+        .unwrap_or(&settings.url.hosts)
+        .to_ascii_lowercase();
     hosts
         .split(',')
         .all(|host| host.starts_with('/') || host.starts_with("%2f"))

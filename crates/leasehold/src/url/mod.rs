@@ -1,29 +1,35 @@
-//! Store URLs: cleaning, parsing, redaction, credentials and the identity of a store.
+//! Store URLs: parsing, redaction, credentials and the identity of a store.
+//!
+//! [`Url::parse`] turns each accepted form of connection string into a [`Url`]. Everything else
+//! reads the parts of that struct.
 
-mod clean;
 mod comment;
 mod credentials;
 mod driver_options;
 mod dsn;
 mod identity;
+mod ignored_options;
 pub(crate) mod ignored_settings;
-pub(crate) mod known;
+mod known;
 pub(crate) mod libpq_tls;
+mod mistakes;
 pub(crate) mod opt_out;
 mod parse;
+mod parts;
 mod redact;
 mod scheme;
 pub(crate) mod settings;
-mod unknown_options;
+mod split;
+#[cfg(test)]
+mod tests;
 
-pub use clean::{clean_url, url_warnings};
 pub(crate) use comment::with_comment_hint;
 pub use credentials::Credentials;
 pub(crate) use credentials::{CredentialSource, Provider};
-pub use parse::Url;
+pub use parts::Url;
+pub(crate) use parts::UrlOption;
 #[cfg(feature = "sqlite")]
-pub(crate) use parse::from_drive;
-pub(crate) use parse::is_same_option;
-#[allow(unused_imports, reason = "a build without engines has no options")]
-pub(crate) use redact::{invalid_option, unknown_option, with_options};
+pub(crate) use parts::from_drive;
+#[cfg(feature = "mysql")]
+pub(crate) use redact::unknown_option;
 pub use scheme::Scheme;

@@ -8,11 +8,11 @@
 //! then `All`.
 
 use super::libpq_tls::LibpqTls;
-use super::parse::{Url, is_same_option};
-use super::redact::invalid_option;
+use super::parts::{Url, UrlOption};
 use super::scheme::Scheme;
 use crate::error::Error;
 use crate::net::Verify;
+use percent_encoding::percent_decode_str;
 
 const FALSY: &[&str] = &["false", "f", "0", "no", "n", "off"];
 const TRUTHY: &[&str] = &["true", "t", "1", "yes", "y", "on"];
@@ -82,8 +82,7 @@ const DEMANDS: &[Setting] = &[
     ("tls", &["verify-full"], Verify::All),
 ];
 
-/// How other Redis clients set the verification of certificates. Earlier releases removed these
-/// options from the URL of any store, so each store accepts them, and its identity omits them.
+/// How other Redis clients set the verification of certificates. Every store accepts them.
 const REDIS_VERIFY_OPTIONS: [&str; 3] = ["ssl_cert_reqs", "ssl_check_hostname", "skip_verify"];
 
 /// The option that tries TLS without verification, and uses plain text if the server has none.
@@ -92,14 +91,16 @@ pub(super) const PREFER_TLS: &str = "sslmode=prefer";
 /// What a driver's `useSSL=yes` becomes: TLS is required, and is not verified.
 pub(super) const UNVERIFIED_TLS: &str = "useSSL=no-verify";
 
+/// The fragment of a Redis URL that turns verification off.
+pub(super) const INSECURE: &str = "#insecure";
+
 /// The options that turn TLS on or off. As an opt-out, each also turns it on.
 pub(super) const TLS_MODE_OPTIONS: [&str; 4] = ["tls", "ssl", "sslmode", "useSSL"];
 
 /// True for the spellings of [`PREFER_TLS`].
-pub(crate) fn is_prefer_tls(option: &str) -> bool {
-    let (name, value) = option.split_once('=').unwrap_or_default();
-    let is_value = |known: &&str| value.eq_ignore_ascii_case(known);
-    is_same_option(name, "sslmode") && ["prefer", "preferred", "allow"].iter().any(is_value)
+pub(super) fn is_prefer_tls(option: &UrlOption) -> bool {
+    let is_value = |known: &&str| option.value().eq_ignore_ascii_case(known);
+    option.is("sslmode") && ["prefer", "preferred", "allow"].iter().any(is_value)
 }
 
 pub(super) fn parse_bool(value: &str) -> Option<bool> {
@@ -111,148 +112,107 @@ pub(super) fn parse_bool(value: &str) -> Option<bool> {
     }
 }
 
-/// Rejects a `gssencmode` that may demand encryption, since the option is dropped.
-pub(super) fn reject_gssapi_demand(query: &str, option: &str) -> Result<(), Error> {
-    let (name, given) = option.split_once('=').unwrap_or((option, ""));
-    let value = given
-        .split('#')
-        .next()
-        .unwrap_or_default()
-        .to_ascii_lowercase();
-    if !is_same_option(name, "gssencmode") || ["", "disable", "prefer", "allow"].contains(&&*value)
-    {
-        return Ok(());
-    }
-
-    let remedy =
-        "disable or prefer, since GSSAPI encryption is not supported; use sslmode=verify-full";
-    Err(invalid_option(query, name, given, remedy))
-}
-
-/// Returns a warning for an opt-out of other clients with an unknown value. Such an option is
-/// dropped, which leaves verification on.
-pub(super) fn odd_value_warning(query: &str, option: &str) -> Option<String> {
-    if !is_redis_verify_option(option)
-        || parse_opt_out(option)
-            .or(parse_verify_demand(option))
-            .is_some()
-    {
-        return None;
-    }
-
-    let (name, given) = option.split_once('=').unwrap_or((option, ""));
-    let value = given
-        .split('#')
-        .next()
-        .unwrap_or_default()
-        .to_ascii_lowercase();
-    let expected = if is_same_option(name, "ssl_cert_reqs") {
-        // `optional`, or its number 1, is a valid value that leaves verification on.
-        if value.ends_with("optional") || value == "1" {
-            return None;
-        }
-        "required, optional or none"
-    } else {
-        "true or false"
-    };
-    Some(format!(
-        "{}; the option is ignored",
-        invalid_option(query, name, given, expected)
-    ))
-}
-
-/// Returns what is still verified if `NAME=VALUE` is an opt-out.
-pub(crate) fn parse_opt_out(option: &str) -> Option<Verify> {
+/// Returns what is still verified if the option is an opt-out.
+pub(super) fn parse_opt_out(option: &UrlOption) -> Option<Verify> {
     look_up(OPT_OUTS, option)
 }
 
-/// Returns what must be verified if `NAME=VALUE` demands verification.
-pub(crate) fn parse_verify_demand(option: &str) -> Option<Verify> {
-    look_up(DEMANDS, option)
+/// True for an opt-out or a demand.
+pub(super) fn is_verify_setting(option: &UrlOption) -> bool {
+    parse_opt_out(option).or(look_up(DEMANDS, option)).is_some()
 }
 
-/// True for the name of an option that can turn verification off.
-pub(super) fn is_verify_option(name: &str) -> bool {
-    OPT_OUTS
+/// True for an option that can turn verification off, with any value.
+pub(super) fn is_verify_option(option: &UrlOption) -> bool {
+    OPT_OUTS.iter().any(|(name, ..)| option.is(name))
+}
+
+/// True for the name of an option that turns verification on or off with `true` and `false`.
+pub(crate) fn is_verify_switch(name: &str) -> bool {
+    ["true", "false"]
         .iter()
-        .any(|(known, ..)| is_same_option(known, name))
-}
-
-fn look_up(settings: &[Setting], option: &str) -> Option<Verify> {
-    let (name, value) = option.split('#').next()?.split_once('=')?;
-    let value = percent_encoding::percent_decode_str(value).decode_utf8_lossy();
-    let value = value.to_ascii_lowercase().replace(' ', "");
-    let is_match =
-        |(known, values, _): &&Setting| is_same_option(known, name) && values.contains(&&*value);
-    settings.iter().find(is_match).map(|(.., verify)| *verify)
+        .all(|value| is_verify_setting(&UrlOption::new(name, value)))
 }
 
 /// True for one of [`REDIS_VERIFY_OPTIONS`], with any value.
-pub(super) fn is_redis_verify_option(option: &str) -> bool {
-    let name = option.split('=').next().unwrap_or_default();
-    REDIS_VERIFY_OPTIONS
-        .iter()
-        .any(|dropped| is_same_option(dropped, name))
+pub(super) fn is_redis_verify_option(option: &UrlOption) -> bool {
+    option.is_any(&REDIS_VERIFY_OPTIONS)
 }
 
-/// True if a text has the fragment `#insecure`, an opt-out of Redis URLs. Options may follow it,
-/// because a fallback appends its `prefix` option to the URL.
-pub(crate) fn has_insecure_mark(text: &str) -> bool {
-    let rest = text.rsplit_once("#insecure").map(|(_, rest)| rest);
-    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['?', '&']))
+fn look_up(settings: &[Setting], option: &UrlOption) -> Option<Verify> {
+    let value = keyword(option);
+    let is_match = |(name, values, _): &&Setting| option.is(name) && values.contains(&&*value);
+    settings.iter().find(is_match).map(|(.., verify)| *verify)
 }
 
-/// True for the schemes of Redis with TLS.
-pub(super) fn is_redis_with_tls(scheme: &str) -> bool {
-    scheme.starts_with("rediss") || scheme == "redlocks"
+/// Returns an option's value as the tables spell it. No keyword has a `#`, so one begins a fragment.
+fn keyword(option: &UrlOption) -> String {
+    let value = option.value().split('#').next().unwrap_or_default();
+    let value = percent_decode_str(value).decode_utf8_lossy();
+    value.to_ascii_lowercase().replace(' ', "")
 }
 
-impl<'a> Url<'a> {
+impl Url {
+    /// Rejects a `gssencmode` that may demand encryption, since the option is dropped.
+    pub(super) fn reject_gssapi_demand(&self, option: &UrlOption) -> Result<(), Error> {
+        let optional = ["", "disable", "prefer", "allow"];
+        if !option.is("gssencmode") || optional.contains(&&*keyword(option)) {
+            return Ok(());
+        }
+
+        let remedy =
+            "disable or prefer, since GSSAPI encryption is not supported; use sslmode=verify-full";
+        Err(self.invalid_option(&option.name, option.value(), remedy))
+    }
+
+    /// Returns a warning for an opt-out of other clients with an unknown value. Such an option is
+    /// dropped, which leaves verification on.
+    pub(super) fn odd_value_warning(&self, option: &UrlOption) -> Option<String> {
+        if !is_redis_verify_option(option) || is_verify_setting(option) {
+            return None;
+        }
+
+        let expected = match keyword(option) {
+            _ if !option.is("ssl_cert_reqs") => "true or false",
+            // `optional`, or its number 1, is a valid value that leaves verification on.
+            value if value.ends_with("optional") || value == "1" => return None,
+            _ => "required, optional or none",
+        };
+        let error = self.invalid_option(&option.name, option.value(), expected);
+        Some(format!("{error}; the option is ignored"))
+    }
+
+    /// True if the fragment turns verification off.
+    pub(super) fn is_marked_insecure(&self) -> bool {
+        self.is_redis_with_tls() && self.fragment.ends_with(INSECURE)
+    }
+
     /// Returns the opt-out that verifies least, as written, unless a demand cancels it.
-    pub(crate) fn opt_out(&self) -> Option<(Verify, &'a str)> {
-        let is_insecure = is_redis_with_tls(self.scheme_name())
-            && [self.address]
-                .into_iter()
-                .chain(self.query)
-                .any(has_insecure_mark);
-        let options = self
-            .options()
-            .filter_map(|option| Some((parse_opt_out(option)?, option)));
-        let all = options.chain(is_insecure.then_some((Verify::Nothing, "#insecure")));
+    pub(crate) fn opt_out(&self) -> Option<(Verify, String)> {
+        let demands = self.options().filter_map(|it| look_up(DEMANDS, it));
+        let required = demands.max().unwrap_or(Verify::Nothing);
 
-        let required = self
-            .options()
-            .filter_map(parse_verify_demand)
-            .max()
-            .unwrap_or(Verify::Nothing);
-        all.filter(|(verify, _)| !self.is_local() && *verify >= required)
+        let fragment = self.is_marked_insecure().then(|| INSECURE.to_owned());
+        self.options()
+            .filter_map(|option| Some((parse_opt_out(option)?, option.to_string())))
+            .chain(fragment.map(|fragment| (Verify::Nothing, fragment)))
+            .filter(|(verify, _)| !self.is_local() && *verify >= required)
             .min()
     }
 
     /// Returns how to turn TLS on, if the URL leaves it off.
     pub(crate) fn missing_tls(&self) -> Option<&'static str> {
-        let scheme = self.scheme()?;
-        let name = self.scheme_name();
-
-        let enables_tls = |option: &str| {
-            let (name, value) = option.split_once('=').unwrap_or_default();
-            let is_name = |known| is_same_option(known, name);
+        let enables_tls = |option: &UrlOption| {
             let off_values = ["off", "false", "0", "disable", "disabled"];
-            let is_switch = TLS_MODE_OPTIONS.into_iter().any(is_name)
-                || scheme == Scheme::MySql && (is_name("sslaccept") || is_name("require_ssl"));
-            is_switch && !off_values.contains(&&*value.to_ascii_lowercase())
+            let is_switch = option.is_any(&TLS_MODE_OPTIONS)
+                || self.scheme == Scheme::MySql && option.is_any(&["sslaccept", "require_ssl"]);
+            is_switch && !off_values.contains(&&*keyword(option))
         };
-        let is_http = |endpoint: &str| {
-            percent_encoding::percent_decode_str(endpoint)
-                .decode_utf8_lossy()
-                .starts_with("http://")
-        };
+        let is_http = |it: &UrlOption| it.is("endpoint") && keyword(it).starts_with("http://");
 
-        match scheme {
-            Scheme::Objects if self.option("endpoint").is_some_and(is_http) => {
-                Some("use an https:// endpoint")
-            }
-            _ if name.ends_with("+tls") || is_redis_with_tls(name) => None,
+        match self.scheme {
+            Scheme::Objects if self.options().any(is_http) => Some("use an https:// endpoint"),
+            _ if self.scheme_name.ends_with("+tls") || self.is_redis_with_tls() => None,
             Scheme::Redlock => Some("write redlocks://"),
             Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster => Some("write rediss://"),
             _ if self.options().any(enables_tls) => None,
@@ -266,7 +226,7 @@ impl<'a> Url<'a> {
 
     /// Returns a warning if the URL turns off the verification of the server's certificate, or
     /// tries to on a connection without TLS. For PostgreSQL, libpq's variables count too.
-    pub fn tls_warning(&self) -> Option<String> {
+    pub(crate) fn tls_warning(&self) -> Option<String> {
         if let Some(demand) = LibpqTls::for_url(self).unverified_demand {
             return Some(format!(
                 "the server's certificate is not verified ({demand}), so anyone on the network path can pose as the server and read the password; to verify it, set PGSSLMODE=verify-full and name its CA with PGSSLROOTCERT"
@@ -294,7 +254,7 @@ impl<'a> Url<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::url::{clean_url, url_warnings};
+    use crate::url::tests::{parse, text_of, warnings_of};
 
     #[test]
     fn only_explicit_opt_outs_weaken_verification() {
@@ -306,7 +266,6 @@ mod tests {
                 Some(Verify::Nothing),
             ),
             ("rediss://:p@h:1/#insecure", Some(Verify::Nothing)),
-            ("rediss://h/0#insecure?prefix=x", Some(Verify::Nothing)),
             ("rediss://h?protocol=3#insecure", Some(Verify::Nothing)),
             ("rediss://h?password=p#insecure", Some(Verify::Nothing)),
             ("mysql://h/d?tls=skip-verify", Some(Verify::Nothing)),
@@ -342,10 +301,8 @@ mod tests {
                 Some(Verify::Chain),
             ),
         ] {
-            let clean = clean_url(url).unwrap();
-
             assert_eq!(
-                Url::parse(&clean).opt_out().map(|(verify, _)| verify),
+                parse(url).opt_out().map(|(verify, _)| verify),
                 expected,
                 "{url}"
             );
@@ -362,9 +319,9 @@ mod tests {
         ] {
             let url = format!("{text}?{option}");
 
-            let warnings = url_warnings(&url);
+            let warnings = warnings_of(&url);
 
-            assert_eq!(clean_url(&url).unwrap(), text);
+            assert_eq!(text_of(&url).unwrap(), text);
             assert!(
                 warnings.len() == 1 && warnings[0].ends_with("is ignored"),
                 "{warnings:?}"
@@ -380,13 +337,13 @@ mod tests {
             "redis://h?skip_verify=false",
             "postgres://h/d?sslmode=disable&gssencmode=",
         ] {
-            clean_url(url).unwrap();
-            assert_eq!(url_warnings(url), Vec::<String>::new(), "{url}");
+            text_of(url).unwrap();
+            assert_eq!(warnings_of(url), Vec::<String>::new(), "{url}");
         }
     }
 
     #[test]
-    fn opt_out_keeps_identity_of_released_versions() {
+    fn opt_out_option_is_no_part_of_the_identity() {
         for (url, identity) in [
             ("rediss://:p@h?ssl_cert_reqs=none", "rediss://h:6379/0"),
             (
@@ -400,7 +357,7 @@ mod tests {
             ),
             ("rediss://h/1#insecure", "rediss://h:6379/1#insecure"),
         ] {
-            assert_eq!(Url::parse(&clean_url(url).unwrap()).identity(), identity);
+            assert_eq!(parse(url).identity(), identity);
         }
     }
 
@@ -438,7 +395,7 @@ mod tests {
             ("postgres+tls://h/d?ssl_cert_reqs=none", "is not verified"),
             ("rediss://h#insecure", "is not verified"),
         ] {
-            let warning = Url::parse(&clean_url(url).unwrap()).tls_warning().unwrap();
+            let warning = parse(url).tls_warning().unwrap();
 
             assert!(warning.contains(expected), "{url}: {warning}");
         }

@@ -3,139 +3,128 @@
 //! A password with unescaped characters can be split in the wrong place, so that a part of it looks
 //! like a path or an option. Wherever that is possible, these functions hide the text.
 
-use super::parse::Url;
+use super::known::{LOGIN_OPTIONS, settings_of};
+use super::parts::{Url, UrlOption};
 use super::scheme::Scheme;
+use super::settings::host_and_port;
 use crate::error::Error;
 use std::fmt;
 
 const MAX_SHOWN_VALUE_CHARS: usize = 40;
 
-impl Url<'_> {
+impl Url {
     /// Returns the URL for display: `…` replaces the login, and options with a user or a password
-    /// are left out.
+    /// are left out. If the password may be elsewhere, only the scheme is shown.
     pub fn redacted(&self) -> String {
-        let (has_login, rest) = self.public_part();
-        format!("{}{}{rest}", self.head, if has_login { "…@" } else { "" })
+        if self.may_hide_password() {
+            return self.head() + "…";
+        }
+        let login = if self.login.is_some() { "…@" } else { "" };
+        self.head() + login + &self.without_secrets().tail()
     }
 
-    /// Returns the URL without its login, and without options that hold a user or a password.
-    pub fn without_login(&self) -> String {
-        format!("{}{}", self.head, self.public_part().1)
+    /// True if the URL contains a user or a password, or may do so.
+    pub fn has_secret(&self) -> bool {
+        self.redacted() != self.text()
     }
 
     /// Names the store and its address for a message, as in `Redis at cache:6379`.
-    #[doc(hidden)]
     pub fn title(&self) -> String {
-        let (_, rest) = self.public_part();
-        let url = Url {
-            tail: &rest,
-            ..*self
-        }
-        .split_at(None);
-        let host = Some(url.hosts()).filter(|host| !host.is_empty());
+        let address = match &*self.hosts {
+            _ if self.may_hide_password() => "…",
+            // A PostgreSQL URL may have its host in an option.
+            "" => self.option("host").unwrap_or(&self.path),
+            hosts => hosts,
+        };
 
-        let kind = match self.scheme() {
-            Some(Scheme::Objects) => return format!("the bucket {}", url.hosts()),
-            Some(Scheme::Kubernetes) => {
-                return format!("Kubernetes, namespace {}", host.unwrap_or("of this user"));
+        let kind = match self.scheme {
+            Scheme::Objects => return format!("the bucket {address}"),
+            Scheme::Kubernetes if self.hosts.is_empty() => {
+                return "Kubernetes, namespace of this user".to_owned();
             }
-            Some(Scheme::Sqlite) => "the lock file",
-            Some(Scheme::Postgres) => "PostgreSQL",
-            Some(Scheme::MySql) if self.scheme_name() == "mariadb" => "MariaDB",
-            Some(Scheme::MySql) => "MySQL",
-            Some(Scheme::Etcd) => "etcd",
-            Some(Scheme::ZooKeeper) => "ZooKeeper",
-            Some(
-                Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster | Scheme::Redlock,
-            ) => "Redis",
-            Some(Scheme::Memory) | None => "the store",
+            Scheme::Kubernetes => return format!("Kubernetes, namespace {address}"),
+            Scheme::Sqlite => "the lock file",
+            Scheme::Postgres => "PostgreSQL",
+            Scheme::MySql if self.scheme_name == "mariadb" => "MariaDB",
+            Scheme::MySql => "MySQL",
+            Scheme::Etcd => "etcd",
+            Scheme::ZooKeeper => "ZooKeeper",
+            Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster | Scheme::Redlock => {
+                "Redis"
+            }
+            Scheme::Memory => "the store",
         };
-
-        // A PostgreSQL URL may have its host in an option.
-        format!(
-            "{kind} at {}",
-            host.or(url.option("host")).unwrap_or(url.address)
-        )
+        format!("{kind} at {address}")
     }
 
-    /// Returns whether there is a login, and the text after it that is safe to show.
-    fn public_part(&self) -> (bool, String) {
-        // A connection string of an unknown form may have its password anywhere.
-        if self.scheme().is_none() && !self.has_slashes() && self.scheme_name() != "simulated" {
-            return (false, "…".to_owned());
-        }
-
-        let rest = self.without_secrets();
-        // If the login is absent or has unescaped characters, any later `@` may end a password. All
-        // text up to the last one is then hidden.
-        let is_unambiguous =
-            self.is_local() || self.login.is_some_and(|login| !login.contains(['/', '?']));
-        match rest.rsplit_once('@') {
-            Some((_, rest)) if !is_unambiguous => (true, rest.to_owned()),
-            _ => (self.login.is_some(), rest),
-        }
+    /// Returns the URL without its login, and without options such as `user` and
+    /// `sentinel_password`.
+    pub(crate) fn without_secrets(&self) -> Url {
+        let mut url = self.clone();
+        url.login = None;
+        url.options.retain(|option| !option.is_secret());
+        url
     }
 
-    /// Returns hosts, path and options, without options such as `user` and `sentinel_password`.
-    pub(super) fn without_secrets(&self) -> String {
-        let is_harmless = |option: &&str| {
-            let name = option.split('=').next().unwrap_or_default();
-            // The stores also accept `Password` and `PASS_WORD`.
-            let name = name.replace(['-', '_'], "").to_ascii_lowercase();
-            !["user", "password"]
+    /// True if a part of a password may have been taken for a host, the path or another option.
+    fn may_hide_password(&self) -> bool {
+        // Any later `@` may end the password. One in a setting is plausible after a clear login.
+        let has_clear_login = self
+            .login
+            .as_ref()
+            .is_some_and(|it| !it.contains(&['/', '?']));
+        let settings = settings_of(self);
+        let is_suspect = |option: &UrlOption| {
+            let may_end_login =
+                option.contains('@') && !(has_clear_login && option.is_any(&settings));
+            let has_password = option.value().to_ascii_lowercase().contains("password=");
+            (may_end_login || has_password) && !option.is_any(&LOGIN_OPTIONS)
+        };
+        // This is `USER:PASSWORD` without its `@HOST`.
+        let is_login = |host: &str| host.contains(':') && host_and_port(host).is_none();
+        // In `//h:1?password=a&b=c@d`, the text before the `@` looks like a login.
+        let has_options_in_login = self
+            .login
+            .as_ref()
+            .is_some_and(|it| it.contains(&['?']) && it.contains(&['=']));
+
+        let is_hidden = has_options_in_login
+            || self.path.contains('@')
+            || self.fragment.contains('@')
+            || self.hosts.split(',').any(is_login)
+            || self.options().any(is_suspect);
+        is_hidden && !self.is_local()
+    }
+
+    /// Returns the error for an invalid option value. The value is replaced by `…` if it may contain
+    /// a secret, or be the rest of an unescaped password.
+    pub(crate) fn invalid_option(&self, name: &str, value: &str, expected: &str) -> Error {
+        // The value is hidden if it looks like a login or a connection string itself, if the URL's
+        // login has an unescaped separator, or if another option follows a password.
+        let may_be_secret = value.replace("://", "").contains(['@', '=', ':'])
+            || (self.tail().rsplit_once('@'))
+                .is_some_and(|(login, _)| login.contains(['/', '?', '#', '&']))
+            || self
+                .options
                 .iter()
-                .any(|secret| name.ends_with(secret))
+                .rev()
+                .skip(1)
+                .any(UrlOption::is_password);
+
+        let length = if may_be_secret {
+            0
+        } else {
+            MAX_SHOWN_VALUE_CHARS
         };
-
-        let options = self.query.iter().flat_map(|query| query.split('&'));
-        with_options(
-            self.address,
-            &options.filter(is_harmless).collect::<Vec<_>>(),
-        )
+        let mut shown: String = value.chars().take(length).collect();
+        shown.extend((shown.len() < value.len()).then_some('…'));
+        Error::config(format!("invalid {name} {shown:?}: expected {expected}"))
     }
-}
-
-/// Appends options to a URL that has none.
-pub(crate) fn with_options(base: &str, options: &[&str]) -> String {
-    if options.is_empty() {
-        base.to_owned()
-    } else {
-        format!("{base}?{}", options.join("&"))
-    }
-}
-
-/// Returns the error for an invalid option value. `url` is the URL, or its query. The value is
-/// replaced by `…` if it may contain a secret, or be the rest of an unescaped password.
-pub(crate) fn invalid_option(url: &str, name: &str, value: &str, expected: &str) -> Error {
-    let tail = url
-        .split_once("://")
-        .map_or(url, |(_, tail)| tail)
-        .to_ascii_lowercase();
-
-    // The value is hidden if it looks like a login or a connection string itself, if the URL's
-    // login has an unescaped separator, or if another option follows `password=`.
-    let may_be_secret = value.replace("://", "").contains(['@', '=', ':'])
-        || tail
-            .rsplit_once('@')
-            .is_some_and(|(login, _)| login.contains(['/', '?', '#', '&']))
-        || tail
-            .split_once("password=")
-            .is_some_and(|(_, rest)| rest.contains('&'));
-
-    let length = if may_be_secret {
-        0
-    } else {
-        MAX_SHOWN_VALUE_CHARS
-    };
-    let mut shown: String = value.chars().take(length).collect();
-    shown.extend((shown.len() < value.len()).then_some('…'));
-    Error::config(format!("invalid {name} {shown:?}: expected {expected}"))
 }
 
 /// The error for an option that is not known. A name with other characters may be a part of a
 /// password, and is not shown.
-pub(crate) fn unknown_option(option: &str, known: &str) -> Error {
-    let name = option.split('=').next().unwrap_or_default();
+pub(crate) fn unknown_option(name: &str, known: &str) -> Error {
     if name.is_empty()
         || !name
             .chars()
@@ -151,7 +140,7 @@ pub(crate) fn unknown_option(option: &str, known: &str) -> Error {
     ))
 }
 
-impl fmt::Debug for Url<'_> {
+impl fmt::Debug for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.redacted())
     }
@@ -160,7 +149,7 @@ impl fmt::Debug for Url<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::url::clean_url;
+    use crate::url::tests::parse;
 
     #[test]
     fn no_part_of_password_is_shown() {
@@ -186,11 +175,12 @@ mod tests {
                 "QQ:QQ",
                 "QQ?QQ=QQ@QQ",
             ] {
-                let text = clean_url(&form.replace("PW", password)).unwrap();
-                let url = Url::parse(&text);
-                for shown in [url.redacted(), url.without_login(), url.title()] {
-                    assert!(!shown.contains("QQ"), "{text} is shown as {shown}");
-                }
+                let text = form.replace("PW", password);
+                let shown = match Url::parse(&text) {
+                    Ok(url) => url.redacted() + &url.title(),
+                    Err(error) => format!("{error:?}"),
+                };
+                assert!(!shown.contains("QQ"), "{text} is shown as {shown}");
             }
         }
     }
@@ -214,6 +204,13 @@ mod tests {
                 "postgres:///d?host=h",
                 "PostgreSQL at h",
             ),
+            (
+                "redis+sentinel://h/n?sentinel_user=u&sentinel_password=p",
+                "redis+sentinel://h/n",
+                "Redis at h",
+            ),
+            ("etcd://u:p@/w@h", "etcd://…", "etcd at …"),
+            ("postgres://u:secret", "postgres://…", "PostgreSQL at …"),
             ("mariadb://u@h/d", "mariadb://…@h/d", "MariaDB at h"),
             (
                 "sqlite:///a@b/c.db",
@@ -227,7 +224,7 @@ mod tests {
                 "Kubernetes, namespace of this user",
             ),
         ] {
-            let url = Url::parse(url);
+            let url = parse(url);
 
             assert_eq!((&*url.redacted(), &*url.title()), (redacted, title));
         }

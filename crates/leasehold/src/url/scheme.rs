@@ -31,15 +31,16 @@ pub enum Scheme {
 }
 
 impl Scheme {
-    /// Looks up a scheme name that [`clean_url`](super::clean_url) has normalized.
+    /// Looks up a name that [`canonical_name`] has returned.
     pub(super) fn from_name(name: &str) -> Option<Scheme> {
         Some(match name {
             "memory" => Scheme::Memory,
+            // The simulator's model of a database.
+            "simulated" if cfg!(feature = "_simulation") => Scheme::Memory,
             "sqlite" => Scheme::Sqlite,
+            "redis" | "rediss" | "redis+unix" => Scheme::Redis,
             "redis+sentinel" | "rediss+sentinel" => Scheme::RedisSentinel,
             "redis+cluster" | "rediss+cluster" => Scheme::RedisCluster,
-            // The Redis engine rejects a misspelled variant, and lists the valid ones.
-            _ if name.starts_with("redis") => Scheme::Redis,
             "redlock" | "redlocks" => Scheme::Redlock,
             "postgres" | "postgresql" | "postgres+tls" => Scheme::Postgres,
             "mysql" | "mariadb" | "mysql+tls" => Scheme::MySql,
@@ -80,5 +81,34 @@ impl Scheme {
     /// Returns true for one Redis server, Sentinel, Cluster and Redlock.
     pub fn is_redis(self) -> bool {
         self.feature() == "redis"
+    }
+}
+
+/// Returns Leasehold's spelling of a scheme that another client uses.
+pub(super) fn canonical_name(scheme: &str) -> String {
+    let scheme = scheme.to_ascii_lowercase();
+    let (store, kind) = scheme.split_once('+').unwrap_or((&scheme, ""));
+    let store = match store {
+        "valkey" => "redis",
+        "valkeys" => "rediss",
+        "zk" => "zookeeper",
+        "mysql2" => "mysql",
+        "pgsql" | "postgis" | "psql" => "postgres",
+        "s3a" => "s3",
+        "gcs" => "gs",
+        "azure" => "az",
+        "k8s" => "kubernetes",
+        store => store,
+    };
+
+    match (store, kind) {
+        ("redis", "socket") | ("unix", "") => "redis+unix".to_owned(),
+        (_, "") => store.to_owned(),
+        ("postgres" | "postgresql", "tls") => "postgres+tls".to_owned(),
+        ("mysql" | "mariadb", "tls") => "mysql+tls".to_owned(),
+        ("redis", "ssl" | "tls") => "rediss".to_owned(),
+        // Some frameworks name the driver, as in `postgresql+asyncpg`.
+        ("postgres" | "postgresql" | "mysql" | "mariadb", _) => store.to_owned(),
+        _ => format!("{store}+{kind}"),
     }
 }

@@ -1,42 +1,34 @@
-//! The decoded settings in the URL of a database: login, hosts, options and TLS.
+//! The decoded settings of a URL: the options that its store reads, and TLS.
 //!
 //! Users paste URLs that were written for other drivers, so TLS has many spellings. They answer two
 //! separate questions:
 //!
-//! - Is the connection encrypted? Always, if [`StoreUrl::wants_tls`] is true. Otherwise only if
+//! - Is the connection encrypted? Always, if [`Settings::wants_tls`] is true. Otherwise only if
 //!   `prefers_tls` is set and the server offers TLS.
 //! - How much of the certificate is verified? All of it, unless the URL has an *opt-out*, such as
 //!   `tls=skip-verify`.
 
-use super::Scheme;
-use super::clean::clean_url;
+use super::known::{SENTINEL_LOGIN, settings_of};
 use super::opt_out::{
-    TLS_MODE_OPTIONS, is_prefer_tls, is_redis_verify_option, parse_opt_out, parse_verify_demand,
+    TLS_MODE_OPTIONS, is_prefer_tls, is_redis_verify_option, is_verify_setting, parse_opt_out,
 };
-use super::parse::{Url, is_same_option};
-use super::redact::{invalid_option, unknown_option};
+use super::parts::{Url, UrlOption, is_same_option};
+use super::redact::unknown_option;
+use super::scheme::Scheme;
 use crate::error::Error;
 use crate::net::Verify;
 use percent_encoding::percent_decode_str;
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::net::Ipv6Addr;
 
-/// The parts of a URL. All but the options are still encoded.
-#[derive(Default)]
-pub(crate) struct StoreUrl {
-    /// The whole URL, which may contain a password.
-    text: String,
-    scheme: String,
-    /// The user and the password.
-    login: Option<(String, Option<String>)>,
-    /// `HOST:PORT,HOST:PORT`.
-    pub(crate) hosts: String,
-    /// Empty, or begins with a slash.
-    pub(crate) path: String,
-    /// The options that the store supports.
-    options: BTreeMap<String, String>,
-    /// All other options, as `NAME=VALUE`.
-    pub(crate) unknown: Vec<String>,
+/// The options of a URL, as its store reads them.
+pub(crate) struct Settings<'a> {
+    pub(crate) url: &'a Url,
+    /// The decoded values of the options that the store supports.
+    options: BTreeMap<&'static str, String>,
+    /// All other options.
+    pub(crate) unknown: Vec<&'a UrlOption>,
     /// How much of the server's certificate is verified.
     pub(crate) verify: Verify,
     /// True if an opt-out also requests TLS, as `tls=skip-verify` does.
@@ -58,91 +50,102 @@ const CERT_OPTIONS: [&str; 9] = [
     "sslkey",
 ];
 
-impl StoreUrl {
-    /// Parses the URL of a store with `supported` options. Errors never repeat a possible password.
+impl<'a> Settings<'a> {
+    /// Reads the options. Errors never repeat a possible password.
     ///
     /// # Errors
     /// Config, for an option that is given twice or is not UTF-8.
-    pub(crate) fn parse(url: &str, supported: &[&str]) -> Result<StoreUrl, Error> {
-        let text = clean_url(url)?;
-        let url = Url::parse_with_options(&text, supported);
-        let mut parsed = StoreUrl {
-            text: text.clone(),
-            scheme: url.scheme_name().to_owned(),
-            login: url
-                .user_and_password()
-                .map(|(user, password)| (user.into(), password.map(Into::into))),
+    pub(crate) fn new(url: &'a Url) -> Result<Settings<'a>, Error> {
+        let supported = settings_of(url);
+        let mut settings = Settings {
+            url,
+            options: BTreeMap::new(),
+            unknown: Vec::new(),
             verify: url.opt_out().map_or(Verify::All, |(verify, _)| verify),
-            hosts: url.hosts().to_owned(),
-            path: url.path().to_owned(),
-            ..StoreUrl::default()
+            has_opt_out_with_tls: false,
+            prefers_tls: false,
         };
 
         for option in url.options() {
-            if parsed.take_tls_option(option, url.scheme()) {
+            if settings.take_tls_option(option) {
                 continue;
             }
 
-            let (name, value) = option.split_once('=').unwrap_or((option, ""));
-            let Some(name) = supported
-                .iter()
-                .copied()
-                .find(|known| is_same_option(known, name))
-            else {
-                parsed.unknown.push(option.to_owned());
-                continue;
-            };
-
-            let value = decode(value).ok_or_else(|| invalid_option(&text, name, value, "UTF-8"))?;
-            match parsed.options.get_mut(name) {
-                // This is how SQLAlchemy lists several hosts.
-                Some(hosts) if name == "host" => *hosts = format!("{hosts},{value}"),
-                Some(_) => return Err(Error::config(format!("the option {name} is given twice"))),
-                None => {
-                    parsed.options.insert(name.to_owned(), value);
-                }
+            let name = settings.name_of(option);
+            match supported.iter().find(|known| is_same_option(known, name)) {
+                Some(name) => settings.insert(name, option)?,
+                None => settings.unknown.push(option),
             }
         }
-
-        Ok(parsed)
+        Ok(settings)
     }
 
-    /// Handles a TLS option of another driver. Returns false for any other `NAME=VALUE`.
-    fn take_tls_option(&mut self, option: &str, scheme: Option<Scheme>) -> bool {
+    /// Handles a TLS option of another driver. Returns false for any other option.
+    fn take_tls_option(&mut self, option: &UrlOption) -> bool {
+        let scheme = self.url.scheme;
+        if scheme.is_redis() {
+            return self.url.is_redis_with_tls() && is_verify_setting(option);
+        }
+
         if parse_opt_out(option).is_some() {
-            // `verify` has the opt-out already. Some of them also mean that TLS is required.
-            let name = option.split('=').next().unwrap_or_default();
-            let is_name = |known| is_same_option(known, name);
-            let is_tls_mode = TLS_MODE_OPTIONS.into_iter().any(is_name);
-            // Prisma encrypts a connection to MySQL once `sslaccept` is there.
-            let is_prisma_mode = is_name("sslaccept") && scheme == Some(Scheme::MySql);
-            self.has_opt_out_with_tls |= is_tls_mode || is_prisma_mode;
+            // `verify` has the opt-out already. Some of them also mean that TLS is required. Prisma
+            // encrypts a connection to MySQL once `sslaccept` is there.
+            let is_prisma_mode = option.is("sslaccept") && scheme == Scheme::MySql;
+            self.has_opt_out_with_tls |= option.is_any(&TLS_MODE_OPTIONS) || is_prisma_mode;
             return true;
         }
 
-        let is_sql = matches!(scheme, Some(Scheme::MySql | Scheme::Postgres));
+        let is_sql = matches!(scheme, Scheme::MySql | Scheme::Postgres);
         // The second spelling is that of Go's MySQL driver.
-        if is_sql && (is_prefer_tls(option) || option.eq_ignore_ascii_case("tls=preferred")) {
+        let is_preferred = option.to_string().eq_ignore_ascii_case("tls=preferred");
+        if is_sql && (is_prefer_tls(option) || is_preferred) {
             self.prefers_tls = true;
             return true;
         }
 
         // An option such as `ssl_cert_reqs=required` asks for what is the default anyway.
-        is_redis_verify_option(option) && parse_verify_demand(option).is_some()
+        is_redis_verify_option(option) && is_verify_setting(option)
     }
 
-    /// The user's name and password, still encoded.
-    pub(crate) fn login(&self) -> Option<(&str, Option<&str>)> {
-        self.login
-            .as_ref()
-            .map(|(user, password)| (&**user, password.as_deref()))
+    /// Returns an option's name, or ours for it if it is one of redis-py.
+    pub(crate) fn name_of(&self, option: &'a UrlOption) -> &'a str {
+        match &*option.name {
+            name if !self.url.scheme.is_redis() => name,
+            "ssl_ca_certs" => "ca",
+            "ssl_certfile" => "cert",
+            "ssl_keyfile" => "key",
+            "username" => "user",
+            name => name,
+        }
     }
 
-    /// Rejects an unknown option, which may be a typo that selects other locks. `known` lists the
-    /// valid options for the error message.
-    pub(crate) fn reject_unknown(&self, known: &str) -> Result<(), Error> {
+    fn insert(&mut self, name: &'static str, option: &UrlOption) -> Result<(), Error> {
+        // Redis clients treat their options as form-encoded, and know none for sentinels.
+        let is_form = self.url.scheme.is_redis() && !option.is_any(&SENTINEL_LOGIN);
+        let value = decode(&option.value().replace('+', if is_form { " " } else { "+" }));
+        let shown = if option.is_secret() {
+            "…"
+        } else {
+            option.value()
+        };
+        let value = value.ok_or_else(|| self.url.invalid_option(name, shown, "UTF-8"))?;
+
+        match self.options.get_mut(name) {
+            // This is how SQLAlchemy lists several hosts.
+            Some(hosts) if name == "host" => *hosts = format!("{hosts},{value}"),
+            Some(_) => return Err(Error::config(format!("the option {name} is given twice"))),
+            None => self.set_default(name, value),
+        }
+        Ok(())
+    }
+
+    /// Rejects an unknown option, which may be a typo that selects other locks.
+    pub(crate) fn reject_unknown(&self) -> Result<(), Error> {
         match self.unknown.first() {
-            Some(option) => Err(unknown_option(option, known)),
+            Some(option) => Err(unknown_option(
+                &option.name,
+                &settings_of(self.url).join(", "),
+            )),
             None => Ok(()),
         }
     }
@@ -150,7 +153,7 @@ impl StoreUrl {
     /// True if the scheme, `tls=on` or `ssl=true` turns on TLS, or another option `requested` it.
     ///
     /// # Errors
-    /// Config, for certificates that would not be used.
+    /// Config, for certificates that would not be used. Unsupported, for TLS in a build without it.
     pub(crate) fn wants_tls(&self, requested: bool) -> Result<bool, Error> {
         let encrypted = self.turns_tls_on()? || requested;
 
@@ -158,7 +161,7 @@ impl StoreUrl {
             .iter()
             .find(|name| !encrypted && self.get(name).is_some())
         {
-            let scheme = self.scheme.replace("postgresql", "postgres");
+            let scheme = self.url.scheme_name.replace("postgresql", "postgres");
             return Err(Error::config(format!(
                 "the option {name} needs TLS: write {scheme}+tls://"
             )));
@@ -174,6 +177,11 @@ impl StoreUrl {
             ));
         }
 
+        if encrypted && !cfg!(feature = "tls") {
+            return Err(Error::unsupported(
+                "TLS needs the feature tls, which this build lacks",
+            ));
+        }
         Ok(encrypted)
     }
 
@@ -181,7 +189,7 @@ impl StoreUrl {
     pub(super) fn turns_tls_on(&self) -> Result<bool, Error> {
         // Both are evaluated, so that an invalid value of either is an error.
         let is_on = self.is_on("tls")? | self.is_on("ssl")?;
-        Ok(is_on || self.has_opt_out_with_tls || self.scheme.ends_with("+tls"))
+        Ok(is_on || self.has_opt_out_with_tls || self.url.scheme_name.ends_with("+tls"))
     }
 
     fn is_on(&self, name: &str) -> Result<bool, Error> {
@@ -200,12 +208,8 @@ impl StoreUrl {
 
     /// Returns the error for an invalid value of the option `name`.
     pub(crate) fn invalid(&self, name: &str, expected: &str) -> Error {
-        invalid_option(
-            &self.text,
-            name,
-            self.get(name).unwrap_or_default(),
-            expected,
-        )
+        let value = self.get(name).unwrap_or_default();
+        self.url.invalid_option(name, value, expected)
     }
 
     /// True if the scheme or an option says whether to use TLS.
@@ -213,12 +217,15 @@ impl StoreUrl {
         let has_option = ["tls", "ssl", "sslmode"]
             .iter()
             .any(|name| self.get(name).is_some());
-        has_option || self.prefers_tls || self.has_opt_out_with_tls || self.scheme.ends_with("+tls")
+        has_option
+            || self.prefers_tls
+            || self.has_opt_out_with_tls
+            || self.url.scheme_name.ends_with("+tls")
     }
 
     /// Sets an option that the store knows, unless the URL has it.
-    pub(crate) fn set_default(&mut self, name: &str, value: String) {
-        self.options.entry(name.to_owned()).or_insert(value);
+    pub(crate) fn set_default(&mut self, name: &'static str, value: String) {
+        self.options.entry(name).or_insert(value);
     }
 
     /// Returns the value of a supported option.
@@ -271,7 +278,7 @@ pub(crate) fn host_and_port(text: &str) -> Option<(&str, Option<u16>)> {
 }
 
 /// Formats `HOST:PORT`, with brackets around an IPv6 address.
-pub(crate) fn format_address(name: &str, port: u16) -> String {
+pub(crate) fn format_address(name: &str, port: impl Display) -> String {
     if name.contains(':') {
         format!("[{name}]:{port}")
     } else {
@@ -282,49 +289,40 @@ pub(crate) fn format_address(name: &str, port: u16) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::url::tests::parse;
 
     #[test]
     fn known_options_are_separated_from_unknown() {
-        let url = StoreUrl::parse(
-            "postgres://u:p@h1,h2/db?schema=a%20b&shema=3&ca=x",
-            &["schema", "ca", "key"],
-        )
-        .unwrap();
-        assert_eq!(
-            (&*url.scheme, &*url.hosts, &*url.path),
-            ("postgres", "h1,h2", "/db")
-        );
-        assert_eq!(url.login(), Some(("u", Some("p"))));
-        assert_eq!(
-            (url.get("schema"), url.get("ca"), url.get("key")),
-            (Some("a b"), Some("x"), None)
-        );
+        let url = parse("etcd://h?prefix=a%20b&prefx=3&ca=x");
 
-        let message = unknown_option(&url.unknown[0], "schema").to_string();
+        let settings = Settings::new(&url).unwrap();
+
+        let values = ["prefix", "ca", "key"].map(|name| settings.get(name));
+        assert_eq!(values, [Some("a b"), Some("x"), None]);
         assert_eq!(
-            message,
-            "the option \"shema\" of the URL is unknown; valid ones are schema"
+            settings.reject_unknown().unwrap_err().to_string(),
+            "the option \"prefx\" of the URL is unknown; valid ones are prefix, tls, ca, cert, key"
         );
-        assert!(StoreUrl::parse("postgres://h?ca=1&ca=2", &["ca"]).is_err());
+        assert!(Settings::new(&parse("postgres://h?ca=1&ca=2")).is_err());
     }
 
     #[test]
     fn option_names_ignore_case_and_separators() {
-        let supported = &["ssl-mode", "host"];
         for name in ["sslmode", "SSL_MODE", "sslMode"] {
-            let url =
-                StoreUrl::parse(&format!("mysql://h/app?{name}=REQUIRED"), supported).unwrap();
-            assert_eq!(url.get("ssl-mode"), Some("REQUIRED"), "{name}");
+            let url = parse(&format!("mysql://h/app?{name}=REQUIRED"));
+            let settings = Settings::new(&url).unwrap();
+            assert_eq!(settings.get("ssl-mode"), Some("REQUIRED"), "{name}");
         }
-        let url = StoreUrl::parse("postgres:///app?host=a:1&host=b:2", supported).unwrap();
-        assert_eq!(url.get("host"), Some("a:1,b:2"));
+        let url = parse("postgres:///app?host=a:1&host=b:2");
+        assert_eq!(Settings::new(&url).unwrap().get("host"), Some("a:1,b:2"));
     }
 
     #[test]
+    #[cfg(feature = "tls")]
     fn tls_options_of_other_clients_are_accepted() {
         let wants = |option: &str| {
-            let url = StoreUrl::parse(&format!("mysql://h/app?{option}"), &["tls", "ssl"]);
-            url.unwrap().wants_tls(false)
+            let url = parse(&format!("mysql://h/app?{option}"));
+            Settings::new(&url).unwrap().wants_tls(false)
         };
 
         for option in [
@@ -344,34 +342,6 @@ mod tests {
                 .unwrap_err()
                 .to_string()
                 .contains("expected on or off")
-        );
-    }
-
-    #[test]
-    fn password_may_contain_unescaped_characters() {
-        for password in ["p@ss", "p/ss", "p?ss", "p/s@s", "p%40ss", "p#ss", "p:ss"] {
-            let url = StoreUrl::parse(
-                &format!("etcd://app:{password}@h:1/x?prefix=a"),
-                &["prefix"],
-            );
-            let url = url.unwrap();
-            assert_eq!(url.login(), Some(("app", Some(password))));
-            assert_eq!(
-                (&*url.hosts, &*url.path, url.get("prefix")),
-                ("h:1", "/x", Some("a"))
-            );
-        }
-
-        let url = StoreUrl::parse("etcd://h:1?prefix=a@b", &["prefix"]).unwrap();
-        assert_eq!(
-            (url.login(), &*url.hosts, url.get("prefix")),
-            (None, "h:1", Some("a@b"))
-        );
-
-        let url = StoreUrl::parse("etcd://h:1/?x=1&Prefix=a@b", &["x", "prefix"]).unwrap();
-        assert_eq!(
-            (url.login(), &*url.hosts, url.get("prefix")),
-            (None, "h:1", Some("a@b"))
         );
     }
 

@@ -5,6 +5,7 @@ use crate::support::cluster::{RedisCluster, SHARDS};
 use crate::support::redis::RedisServer;
 use futures_util::future::join_all;
 use leasehold::engine::ClaimState;
+use leasehold::url::Url;
 use leasehold::{Client, Durability, ErrorKind, Guard};
 use leasehold_testkit::process::free_port;
 use leasehold_wire::slot;
@@ -344,7 +345,9 @@ impl leasehold::conformance::Store for Fixture<'_> {
         use leasehold::engines::redis::{RedisEngine, RedisOptions};
         Box::pin(async move {
             let options = RedisOptions::new().prefix(&*self.prefix);
-            let engine = RedisEngine::connect(&self.cluster.url(), options, context).await;
+            let engine =
+                RedisEngine::connect(&Url::parse(&self.cluster.url()).unwrap(), options, context)
+                    .await;
             engine.unwrap() as std::sync::Arc<dyn leasehold::engine::Engine>
         })
     }

@@ -9,7 +9,7 @@ use futures_util::{StreamExt, stream};
 use leasehold::conformance::differential::differential;
 use leasehold::conformance::{Pending, SUITES, Store};
 use leasehold::engine::{Context, Engine};
-use leasehold::engines::{mysql, postgres};
+use leasehold::engines;
 use leasehold::runtime::Runtime;
 use leasehold::{Client, Guard, Token};
 use leasehold_testkit::postgres::{Pooler, PostgresServer};
@@ -191,11 +191,7 @@ impl Store for Fixture {
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
         Box::pin(async move {
-            let connected = if self.url.starts_with("mysql:") {
-                mysql::connect(&self.url, context).await
-            } else {
-                postgres::connect(&self.url, context).await
-            };
+            let connected = engines::open(&self.url, context).await;
             connected.unwrap_or_else(|error| panic!("the server must be reachable: {error:?}"))
         })
     }

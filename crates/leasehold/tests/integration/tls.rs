@@ -558,11 +558,11 @@ async fn requested_encryption_is_never_ignored() {
 
 #[test]
 fn preferring_tls_names_the_same_store() {
-    use leasehold::url::{Url, clean_url};
+    use leasehold::url::Url;
 
-    let identity = |text| Url::parse(&clean_url(text).unwrap()).literal_identity();
+    let identity = |text| Url::parse(text).unwrap().identity();
 
-    assert_eq!(identity("jdbc:mysql://h/d?user=u"), "mysql://h/d");
+    assert_eq!(identity("jdbc:mysql://h/d?user=u"), "mysql://h:3306/d");
     assert_eq!(
         identity("host=h port=1 dbname=d lock_schema=x"),
         "postgres://h:1/d?lock_schema=x"

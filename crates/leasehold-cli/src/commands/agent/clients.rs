@@ -9,7 +9,7 @@ use crate::args::options::StoreOptions;
 use crate::os::spawn_local;
 use crate::store::{Store, is_relative};
 use leasehold::Error;
-use leasehold::engines::clean_url;
+use leasehold::url::Url;
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -51,7 +51,7 @@ impl ClientPool {
             ..self.defaults.clone()
         };
         if let Some(url) = &hello.url {
-            if is_relative(&clean_url(url)?) {
+            if Url::parse(url).is_ok_and(|url| is_relative(&url)) {
                 let msg = "the agent runs in another directory: write the whole path after sqlite:";
                 return Err(Error::config(msg));
             }
@@ -62,8 +62,8 @@ impl ClientPool {
 
         let store = Store::choose_any(&store).map_err(|fault| Error::config(fault.message))?;
         // All processes of one agent share one in-memory store, even if the URL is the agent's own.
-        let store = if store.url() == "memory:" {
-            store.with_url("memory:agent")
+        let store = if store.url().text() == "memory:" {
+            store.with_url(Url::parse("memory:agent")?)
         } else {
             store
         };
@@ -183,9 +183,15 @@ mod tests {
         let pool = new_pool("redis://h:1");
 
         let default = pool.key(&hello(None), Some(3)).unwrap();
-        assert_eq!((default.store.url(), default.pid), ("redis://h:1", Some(3)));
+        assert_eq!(
+            (&*default.store.url().text(), default.pid),
+            ("redis://h:1", Some(3))
+        );
         let other = pool.key(&hello(Some("redis://h:2")), None).unwrap();
-        assert_eq!((other.store.url(), other.pid), ("redis://h:2", Some(7)));
+        assert_eq!(
+            (&*other.store.url().text(), other.pid),
+            ("redis://h:2", Some(7))
+        );
     }
 
     #[test]
@@ -194,7 +200,7 @@ mod tests {
 
         for url in [None, Some("memory:")] {
             assert_eq!(
-                pool.key(&hello(url), None).unwrap().store.url(),
+                pool.key(&hello(url), None).unwrap().store.url().text(),
                 "memory:agent"
             );
         }
@@ -217,7 +223,7 @@ mod tests {
         };
         let opted_out = pool.key(&opted_out, None).unwrap();
         assert_eq!(
-            (opted_out.store.url(), opted_out.store.fallback()),
+            (&*opted_out.store.url().text(), opted_out.store.fallback()),
             ("redis://h:1", None)
         );
     }

@@ -254,7 +254,7 @@ impl StoreLink {
     fn reply_timeout(&self) -> Duration {
         let is_http = matches!(
             self.key.store.scheme(),
-            Some(Scheme::Objects | Scheme::Kubernetes)
+            Scheme::Objects | Scheme::Kubernetes
         );
         Duration::from_secs(if is_http { 10 } else { 2 })
     }

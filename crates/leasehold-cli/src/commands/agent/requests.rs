@@ -4,7 +4,7 @@ use super::responses::ErrorCode;
 use crate::args::options::{DEFAULT_TTL, LockOptions, Permits, Share};
 use crate::lease::lock::{apply_policy, build_lock};
 use crate::store::Store;
-use leasehold::url::clean_url;
+use leasehold::url::Url;
 use leasehold::{Client, Credentials, Error, Lock, LockPool, LockSet, Renewal};
 use serde::Deserialize;
 use serde::de::value::StrDeserializer;
@@ -226,8 +226,8 @@ impl CredentialsRequest {
             (None, None, password) => Ok(password.map(Credentials::password)),
             (Some(url), None, None) => {
                 let msg = "the URL differs from that of hello in more than its credentials";
-                store
-                    .credentials_in(&clean_url(&url)?)
+                Url::parse(&url)?
+                    .credentials_for(store.url())
                     .map(Some)
                     .ok_or_else(|| Error::config(msg))
             }

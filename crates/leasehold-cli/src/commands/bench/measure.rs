@@ -22,8 +22,8 @@ pub async fn measure(context: BenchContext<'_>) -> Result<MeasureReport, Fault> 
     } = context;
 
     // Without a name, every client would have its own in-memory store.
-    let shared = if store.url() == "memory:" {
-        Store::from_url(format!("memory:{}", unique_name("")))
+    let shared = if store.url().text() == "memory:" {
+        Store::from_url(&format!("memory:{}", unique_name("")))?
     } else {
         store.clone()
     };

@@ -36,7 +36,7 @@ pub async fn verify(context: BenchContext<'_>) -> Result<VerifyReport, Fault> {
 }
 
 fn check_args(args: &SaleArgs, store: &Store) -> Result<(), Fault> {
-    if store.scheme() == Some(Scheme::Memory) {
+    if store.scheme() == Scheme::Memory {
         return Err(Fault::usage(
             "--verify needs a store that processes can share, and memory: lives in one process",
         ));

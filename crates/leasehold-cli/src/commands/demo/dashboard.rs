@@ -80,7 +80,7 @@ fn start_server(plan: &SalePlan<'_>, listen: &str) -> io::Result<Child> {
         .arg0("leasehold")
         .args(["serve", plan.name, &format!("--listen={listen}")])
         .arg(format!("--link-view=lock={}", plan.name))
-        .env("LEASEHOLD_URL", plan.store.url())
+        .env("LEASEHOLD_URL", plan.store.url().text())
         .env_remove("LEASEHOLD_FALLBACK")
         .stdin(Stdio::null());
 

@@ -119,7 +119,7 @@ fn choose_store(args: &Demo) -> Result<(Store, Option<TempDir>), Fault> {
         quiet: false,
     };
     let store = Store::choose_any(&options)?.without_fallback();
-    if store.scheme() == Some(Scheme::Memory) {
+    if store.scheme() == Scheme::Memory {
         return Err(Fault::usage(
             "the buyers are processes, which cannot share memory:; omit --url to use a temporary file",
         ));

@@ -11,6 +11,7 @@ use super::records::{DeadlockStep, Records};
 use crate::monitor::{ClaimRole, Filter, LockTracker, Progress, TrackedClaim};
 use crate::output::view::millis;
 use leasehold::diagnose::text;
+use leasehold::url::Url;
 use leasehold::{ClaimState, LockUsage, ResourceName};
 use serde::{Serialize, Serializer};
 use std::collections::HashMap;
@@ -237,7 +238,7 @@ impl<'r> LockRow<'r> {
 
 impl<'r> LockPage<'r> {
     /// Returns the view of one lock in the store at `url`. It may be free.
-    pub fn new(records: &'r Records, resource: &'r ResourceName, url: &str) -> LockPage<'r> {
+    pub fn new(records: &'r Records, resource: &'r ResourceName, url: &Url) -> LockPage<'r> {
         let name = resource.as_str();
         let free = LockTracker::default();
         let lock = records.tracker.lock(resource).unwrap_or(&free);
@@ -263,7 +264,7 @@ impl<'r> LockPage<'r> {
     }
 }
 
-fn release_command(url: &str, name: &str) -> String {
+fn release_command(url: &Url, name: &str) -> String {
     let args: &[&str] = if name.starts_with('-') {
         &["--force", "--", name]
     } else {
@@ -383,7 +384,7 @@ mod tests {
 
     #[test]
     fn release_command_quotes_name_and_hides_password() {
-        let url = "redis://h";
+        let url = &Url::parse("redis://h").unwrap();
         for (name, args) in [
             ("order:1", "order:1 --force"),
             ("it's", "'it'\\''s' --force"),
@@ -392,6 +393,8 @@ mod tests {
             let command = format!("leasehold release --url redis://h {args}");
             assert_eq!(release_command(url, name), command);
         }
-        assert!(!release_command("redis://:secret@h", "a").contains("secret"));
+        assert!(
+            !release_command(&Url::parse("redis://:secret@h").unwrap(), "a").contains("secret")
+        );
     }
 }

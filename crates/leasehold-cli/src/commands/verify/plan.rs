@@ -101,8 +101,8 @@ const OBJECT_STORAGE_LOAD: Load = Load {
 impl Load {
     fn new(args: &Verify, store: &Store) -> Load {
         let mut load = match store.scheme() {
-            Some(Scheme::Kubernetes) => KUBERNETES_LOAD,
-            Some(Scheme::Objects) => OBJECT_STORAGE_LOAD,
+            Scheme::Kubernetes => KUBERNETES_LOAD,
+            Scheme::Objects => OBJECT_STORAGE_LOAD,
             _ => DEFAULT_LOAD,
         };
         load.processes = args.processes.unwrap_or(load.processes);
@@ -139,7 +139,7 @@ impl Plan {
             // A short seed is easy to type, and exact in every JSON parser.
             seed: args.seed.unwrap_or(random_number() >> 32),
             duration: Duration::from_secs(args.seconds.into()),
-            has_permits: store.scheme() != Some(Scheme::Redlock),
+            has_permits: store.scheme() != Scheme::Redlock,
             witness_ttl: match store.fallback() {
                 Some(_) => FALLBACK_WITNESS_TTL,
                 None => WITNESS_TTL,
@@ -167,7 +167,7 @@ impl Plan {
         let seconds = (round_trip * ROUND_TRIPS_PER_TTL).as_secs() + 1;
         self.load.ttl = Duration::from_secs(seconds).clamp(self.load.ttl, MAX_TTL);
 
-        if self.store.scheme() == Some(Scheme::Redlock) {
+        if self.store.scheme() == Scheme::Redlock {
             self.limit_witness_ttl(client).await?;
         }
         Ok(())
@@ -192,7 +192,7 @@ impl Plan {
     /// True if the store recovers by waiting until every lease has expired, so that no witness is
     /// meant to survive: in Redlock's quarantine, and before a switch to the fallback.
     pub fn waits_out_leases(&self) -> bool {
-        self.store.scheme() == Some(Scheme::Redlock) || self.store.fallback().is_some()
+        self.store.scheme() == Scheme::Redlock || self.store.fallback().is_some()
     }
 
     /// A killed holder's lease must expire, and then the queue entries of killed waiters.
@@ -206,16 +206,16 @@ impl Plan {
         Promises {
             has_one_token_order: !matches!(
                 scheme,
-                Some(Scheme::RedisCluster | Scheme::Redlock | Scheme::Objects)
+                Scheme::RedisCluster | Scheme::Redlock | Scheme::Objects
             ),
-            may_drop_locks_in_outage: scheme == Some(Scheme::Redlock),
+            may_drop_locks_in_outage: scheme == Scheme::Redlock,
             ttl_ns: self.load.ttl.as_nanos() as u64,
         }
     }
 
     /// False on SQLite, where a process that is paused in a transaction blocks the file's users.
     pub fn may_pause(&self) -> bool {
-        self.store.scheme() != Some(Scheme::Sqlite)
+        self.store.scheme() != Scheme::Sqlite
     }
 
     /// A timer or a request that takes longer than this counts as a disturbance.

@@ -267,7 +267,7 @@ fn expired_witnesses_text(plan: &Plan) -> String {
 
 fn notes(plan: &Plan, run: &RunRecord, verdict: Verdict) -> Vec<String> {
     let mut notes = Vec::new();
-    if plan.store.scheme() == Some(Scheme::Objects) {
+    if plan.store.scheme() == Scheme::Objects {
         let names = plan.load.pool_size;
         let witnesses = plan.load.witnesses;
         notes.push(format!(

@@ -77,7 +77,7 @@ async fn run_buyers(
     lines: &mut MessageLines,
     to_parent: &UnboundedSender<BuyerMessage>,
 ) -> Result<(), Fault> {
-    let lock = SaleLock::open(&Store::from_url(&setup.url), setup).await?;
+    let lock = SaleLock::open(&Store::from_url(&setup.url)?, setup).await?;
     let _ = to_parent.send(BuyerMessage::Up);
 
     let mut result = Ok(());

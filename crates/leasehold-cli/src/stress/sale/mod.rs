@@ -76,7 +76,7 @@ const MAX_SILENT_DELAY: Duration = Duration::from_secs(3);
 /// A store error, or the signal that aborted the sale.
 pub async fn run_sale(plan: &SalePlan<'_>, mode: SaleMode) -> Result<SaleReport, Fault> {
     let setup = BuyerSetup {
-        url: plan.store.url().into(),
+        url: plan.store.url().text(),
         protocol: mode.protocol,
         name: plan.name.into(),
         label: plan.label.into(),

@@ -55,7 +55,7 @@ impl SaleLock {
             Protocol::Redlock => ("redlock://", "three or more Redis servers"),
             _ => ("redis://", "a Redis server"),
         };
-        if !store.url().starts_with(scheme) {
+        if !store.url().redacted().starts_with(scheme) {
             let needs = format!("{servers}: a URL that starts with {scheme}");
             return Err(Fault::usage(format!(
                 "--protocol {} needs {needs}",
@@ -65,11 +65,11 @@ impl SaleLock {
 
         let urls = match protocol {
             Protocol::Redlock => servers_of(store.url())?,
-            _ => vec![store.url().to_owned()],
+            _ => vec![store.url().clone()],
         };
         let mut connections = Vec::new();
         for url in urls {
-            connections.push(connect(&url).await.map_err(to_fault)?);
+            connections.push(connect(&url.text()).await.map_err(to_fault)?);
         }
 
         let key = format!("leasehold:{}", setup.name);

@@ -37,8 +37,8 @@ use crate::engines::record::support::leases::{self, LeaseTracker, Retention};
 use crate::engines::record::support::link::Link;
 use crate::error::Error;
 use crate::runtime::Runtime;
-use crate::url::CredentialSource;
-use crate::url::settings::StoreUrl;
+use crate::url::settings::Settings;
+use crate::url::{CredentialSource, Url};
 use async_trait::async_trait;
 use futures_util::future::try_join_all;
 use leasehold_core::table::{Record, Tokens};
@@ -69,16 +69,8 @@ const NAME: &str = "etcd";
 ///
 /// # Cancel safety
 /// Dropping the future leaves nothing behind.
-pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
-    connect_as(url, CredentialSource::default(), context).await
-}
-
-/// Like [`connect`], with credentials that replace those of the URL.
-///
-/// # Errors
-/// See [`connect`].
-pub(crate) async fn connect_as(
-    url: &str,
+pub(crate) async fn connect(
+    url: &Url,
     credentials: CredentialSource,
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
@@ -111,13 +103,13 @@ pub(crate) async fn connect_as(
 
 /// Returns the opener and the prefix of all keys.
 fn parse_url(
-    url: &str,
+    url: &Url,
     credentials: CredentialSource,
     context: &Context,
     claims: &Claims,
 ) -> Result<(EtcdOpener, String), Error> {
-    let parsed = StoreUrl::parse(url, &["prefix", "tls", "ca", "cert", "key"])?;
-    let prefix = parsed.get("prefix").unwrap_or("leasehold/").to_owned();
+    let settings = Settings::new(url)?;
+    let prefix = settings.get("prefix").unwrap_or("leasehold/").to_owned();
 
     let inbox = inbox_key(&prefix, context.client);
     let inbox = WatchedInbox {
@@ -125,24 +117,23 @@ fn parse_url(
         claims: claims.clone(),
     };
     Ok((
-        EtcdOpener::new(&parsed, credentials, inbox, &context.runtime)?,
+        EtcdOpener::new(&settings, credentials, inbox, &context.runtime)?,
         prefix,
     ))
 }
 
 /// Returns the servers and the prefix of a URL, without connecting.
-#[cfg(any(test, fuzzing))]
-pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error> {
+#[cfg(all(any(test, fuzzing), feature = "tls"))]
+pub(crate) fn destination(url: &Url, context: &Context) -> Result<String, Error> {
     let (opener, prefix) = parse_url(
         url,
         CredentialSource::default(),
         context,
         &Claims::new(context.events.clone(), &context.runtime),
     )?;
-    Ok(format!(
-        "{} {prefix}",
-        crate::engines::record::support::link::Opener::endpoint(&opener)
-    ))
+    let hosts = opener.servers.hosts.join(", ");
+    let settings = (opener.servers.login, opener.tls.is_some());
+    Ok(format!("{hosts} {prefix} | {settings:?}"))
 }
 
 struct Etcd {

@@ -16,7 +16,7 @@ use crate::runtime::Runtime;
 #[cfg(feature = "_simulation")]
 use crate::runtime::hooks::SimulatedPool;
 use crate::url::CredentialSource;
-use crate::url::settings::StoreUrl;
+use crate::url::settings::Settings;
 #[cfg(feature = "tls")]
 use rustls::pki_types::ServerName;
 use std::net::SocketAddr;
@@ -28,10 +28,10 @@ use tonic::transport::Endpoint;
 
 /// Connects to the first server that responds.
 pub(super) struct EtcdOpener {
-    servers: Servers,
+    pub(super) servers: Servers,
     scheme: &'static str,
     #[cfg(feature = "tls")]
-    tls: Option<TlsConnector>,
+    pub(super) tls: Option<TlsConnector>,
     inbox: String,
     claims: Claims,
     runtime: Runtime,
@@ -46,29 +46,23 @@ pub(super) struct WatchedInbox {
 impl EtcdOpener {
     /// Validates the URL. Fails with `Config` if it is invalid.
     pub(super) fn new(
-        url: &StoreUrl,
+        settings: &Settings<'_>,
         credentials: CredentialSource,
         WatchedInbox { key: inbox, claims }: WatchedInbox,
         runtime: &Runtime,
     ) -> Result<EtcdOpener, Error> {
-        let servers = Servers::from_url(url, 2379, credentials)
+        let servers = Servers::from_url(settings.url, 2379, credentials)
             .filter(|servers| servers.path.is_empty())
             .ok_or_else(invalid_url)?;
-        url.reject_unknown("prefix, tls, ca, cert and key")?;
+        settings.reject_unknown()?;
 
-        let encrypted = url.wants_tls(false)?;
-        #[cfg(not(feature = "tls"))]
-        if encrypted {
-            return Err(Error::unsupported(
-                "TLS needs the feature tls, which this build lacks",
-            ));
-        }
+        let encrypted = settings.wants_tls(false)?;
 
         let opener = EtcdOpener {
             servers,
             scheme: if encrypted { "https" } else { "http" },
             #[cfg(feature = "tls")]
-            tls: encrypted.then(|| tls_connector(url)).transpose()?,
+            tls: encrypted.then(|| tls_connector(settings)).transpose()?,
             inbox,
             claims,
             runtime: runtime.clone(),
@@ -268,9 +262,10 @@ fn invalid_url() -> Error {
 }
 
 #[cfg(feature = "tls")]
-fn tls_connector(url: &StoreUrl) -> Result<TlsConnector, Error> {
-    let roots = url.ca_file().into();
-    let mut config = crate::net::tls::client_config(roots, url.verify, url.client_cert())?;
+fn tls_connector(settings: &Settings<'_>) -> Result<TlsConnector, Error> {
+    let roots = settings.ca_file().into();
+    let mut config =
+        crate::net::tls::client_config(roots, settings.verify, settings.client_cert())?;
     Arc::make_mut(&mut config).alpn_protocols = vec![b"h2".to_vec()];
     Ok(config.into())
 }

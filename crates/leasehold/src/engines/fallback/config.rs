@@ -4,7 +4,7 @@ use super::Timeouts;
 use crate::engine::Reach;
 use crate::engine::location::FALLBACK_KEY_PREFIX;
 use crate::error::Error;
-use crate::url::{Scheme, Url, is_same_option, with_options};
+use crate::url::{Scheme, Url, UrlOption};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +17,16 @@ pub enum Fallback {
     /// **Unsafe**: the process falls back to in-memory locks, which exclude no other process.
     /// Observers receive each use as [`EventKind::Unprotected`](crate::EventKind::Unprotected).
     LocalUnsafe,
+}
+
+impl Fallback {
+    /// Parses the URL of the database, if there is one.
+    pub(crate) fn database(&self) -> Result<Option<Url>, Error> {
+        match self {
+            Fallback::Store(url) => Url::parse(url).map(Some),
+            Fallback::LocalUnsafe => Ok(None),
+        }
+    }
 }
 
 impl From<&str> for Fallback {
@@ -45,11 +55,11 @@ impl std::fmt::Debug for Fallback {
 /// The URLs of the two stores, and the settings derived from them.
 pub(crate) struct Config {
     /// The URL of Redis. `second` is that of the fallback.
-    pub(crate) first: String,
+    pub(crate) first: Url,
     /// The first URL without secrets. The database compares it between clients, which must all use
     /// the same first store.
     pub(crate) first_name: Arc<str>,
-    pub(crate) second: String,
+    pub(crate) second: Url,
     pub(crate) timeouts: Timeouts,
     /// Which processes can share the locks of the first store.
     pub(crate) reach: Reach,
@@ -63,17 +73,14 @@ const LEASE_OPTION: &str = "access_lease_ms";
 const NAME_OPTION: &str = "first_store";
 
 impl Config {
-    /// Parses both URLs. Fails if the first store does not support a fallback.
-    pub(crate) fn parse(url: &str, fallback: Fallback) -> Result<Config, Error> {
-        let local_unsafe = fallback == Fallback::LocalUnsafe;
-        let second = if let Fallback::Store(url) = fallback {
-            url
-        } else {
-            "memory:".to_owned()
-        };
+    /// `database` is `None` for [`Fallback::LocalUnsafe`]. Fails if the first store does not support
+    /// a fallback.
+    pub(crate) fn parse(url: &Url, database: Option<Url>) -> Result<Config, Error> {
+        let local_unsafe = database.is_none();
+        let mut second = database.map_or_else(|| Url::parse("memory:"), Ok)?;
 
-        let (second, millis) = take_option(&second, LEASE_OPTION);
-        let (second, name) = take_option(&second, NAME_OPTION);
+        let millis = second.take_option(LEASE_OPTION);
+        let name = second.take_option(NAME_OPTION);
         let timeouts = millis
             .and_then(|millis| millis.parse().ok())
             .map_or(Timeouts::DEFAULT, |ms| {
@@ -81,30 +88,22 @@ impl Config {
             });
 
         // Connecting would report this too, but only once that server is up.
-        if Url::parse(&second).scheme().is_some_and(Scheme::is_redis) {
+        if second.scheme.is_redis() {
             return Err(Error::config(
                 "the fallback must be PostgreSQL or MySQL, not Redis",
             ));
         }
 
-        if Url::parse(url).waits_for_replicas() {
+        if url.waits_for_replicas() {
             return Err(Error::config(
                 "a client with a fallback cannot wait for replicas: remove the option replicas from the URL, or the fallback",
             ));
         }
 
-        let scheme = Url::parse(url).scheme();
-        let first = match scheme {
-            Some(Scheme::Memory) => url.to_owned(),
-            #[cfg(feature = "_simulation")]
-            None if url.starts_with("simulated:") => url.to_owned(),
-            Some(scheme) if scheme.is_redis() => {
-                if local_unsafe {
-                    url.to_owned()
-                } else {
-                    with_key_prefix(url)
-                }
-            }
+        let first = match url.scheme {
+            Scheme::Memory => url.clone(),
+            scheme if scheme.is_redis() && local_unsafe => url.clone(),
+            scheme if scheme.is_redis() => with_key_prefix(url.clone()),
             _ => {
                 return Err(Error::config(
                     "only Redis supports a fallback: use the database as the store, without a fallback",
@@ -112,10 +111,8 @@ impl Config {
             }
         };
 
-        let first_name = name
-            .unwrap_or_else(|| Url::parse(url).fallback_identity())
-            .into();
-        let reach = if scheme == Some(Scheme::Memory) {
+        let first_name = name.unwrap_or_else(|| url.fallback_identity()).into();
+        let reach = if url.scheme_name == "memory" {
             Reach::Process
         } else {
             Reach::Network
@@ -132,33 +129,31 @@ impl Config {
     }
 }
 
-/// Removes the option `name` from a URL, and returns its value.
-fn take_option(url: &str, name: &str) -> (String, Option<String>) {
-    let Some((base, options)) = url.split_once('?') else {
-        return (url.to_owned(), None);
-    };
+/// Appends [`FALLBACK_KEY_PREFIX`] to the URL's prefix.
+///
+/// A URL with a fragment such as `#insecure` has other keys. They are those of a client that
+/// appends to the URL's text, and thus to the fragment. Running fleets have their locks there.
+fn with_key_prefix(mut url: Url) -> Url {
+    let has_fragment = !url.fragment.is_empty();
+    if has_fragment && let Some(last) = url.options.last().filter(|last| last.is("prefix")) {
+        // The suffix also ends up behind `#insecure`, which then has no effect.
+        if last.value.is_some() {
+            url.fragment.clear();
+        }
+        return url;
+    }
 
-    let (matching, rest): (Vec<&str>, Vec<&str>) = options
-        .split('&')
-        .partition(|option| is_same_option(option.split('=').next().unwrap_or_default(), name));
-    let rest = with_options(base, &rest);
+    // Only these two read options after a fragment, and only if it follows their address.
+    let has_host_list = matches!(url.scheme, Scheme::RedisCluster | Scheme::RedisSentinel);
+    let loses_prefix = has_fragment && !(has_host_list && url.options.is_empty());
+    let prefix = url.take_option("prefix");
+    if loses_prefix {
+        return url;
+    }
 
-    let value = |option: &&str| {
-        option
-            .split_once('=')
-            .map_or("", |(_, value)| value)
-            .to_owned()
-    };
-    (rest, matching.first().map(value))
-}
-
-fn with_key_prefix(url: &str) -> String {
-    let (url, prefix) = take_option(url, "prefix");
-    let separator = if url.contains('?') { '&' } else { '?' };
-    format!(
-        "{url}{separator}prefix={}{FALLBACK_KEY_PREFIX}",
-        prefix.as_deref().unwrap_or("leasehold:")
-    )
+    let prefix = prefix.as_deref().unwrap_or("leasehold:").to_owned() + FALLBACK_KEY_PREFIX;
+    url.options.push(UrlOption::new("prefix", &prefix));
+    url
 }
 
 #[cfg(test)]
@@ -166,28 +161,50 @@ mod tests {
     use super::*;
 
     fn parse(url: &str) -> Config {
-        Config::parse(url, "postgres://h/db".into()).unwrap()
+        parse_with(url, "postgres://h/db").unwrap()
+    }
+
+    fn parse_with(url: &str, database: &str) -> Result<Config, Error> {
+        Config::parse(&Url::parse(url)?, Some(Url::parse(database)?))
     }
 
     #[test]
     fn fallback_locks_have_their_own_key_prefix() {
         assert_eq!(
-            parse("redis://h").first,
+            parse("redis://h").first.text(),
             "redis://h?prefix=leasehold:fallback:"
         );
         assert_eq!(
-            parse("redlock://a,b,c?max_ttl=1s&prefix=x%3A").first,
+            parse("redlock://a,b,c?max_ttl=1s&prefix=x%3A").first.text(),
             "redlock://a,b,c?max_ttl=1s&prefix=x%3Afallback:"
         );
-        assert!(Config::parse("postgres://h/db", "mysql://h/db".into()).is_err());
+        assert!(parse_with("postgres://h/db", "mysql://h/db").is_err());
+    }
+
+    #[test]
+    fn fragment_keeps_the_keys_of_running_fleets() {
+        for (url, prefix) in [
+            ("rediss://h#insecure", None),
+            ("rediss://h?prefix=a#insecure", Some("a")),
+            ("rediss://h?prefix=a&db=1#insecure", None),
+            ("rediss+cluster://h#insecure", Some("leasehold:fallback:")),
+            ("rediss://h?prefix=a&skip_verify=true", Some("afallback:")),
+            (
+                "rediss://h?prefix=a&protocol=3#insecure",
+                Some("afallback:"),
+            ),
+            ("redis://:p#w@h?prefix=a%23", Some("a%23fallback:")),
+        ] {
+            assert_eq!(parse(url).first.option("prefix"), prefix, "{url}");
+        }
     }
 
     #[test]
     fn fallback_options_are_removed_from_database_url() {
         let second = format!("postgres://h/db?{LEASE_OPTION}=500&sslmode=disable&{NAME_OPTION}=a");
-        let config = Config::parse("redis://h", second.as_str().into()).unwrap();
+        let config = parse_with("redis://h", &second).unwrap();
         assert_eq!(
-            (&*config.second, &*config.first_name),
+            (&*config.second.text(), &*config.first_name),
             ("postgres://h/db?sslmode=disable", "a")
         );
     }

@@ -7,7 +7,7 @@ use crate::net::http::HttpRoute;
 use crate::net::tls::{self, Pem, Remedies, Roots, Verifier};
 use crate::net::{Verify, file};
 use crate::runtime::system::user_paths;
-use crate::url::settings::{StoreUrl, format_address};
+use crate::url::settings::{Settings, format_address};
 use reqwest::Url;
 use reqwest::header::{HOST, HeaderMap, HeaderValue};
 use rustls::pki_types::ServerName;
@@ -72,19 +72,19 @@ const REMEDIES: Remedies = Remedies {
 };
 
 /// Parses a URL. Fails with `Config` if it is invalid.
-pub(super) fn parse_url(url: &str) -> Result<Address, Error> {
-    let parsed = StoreUrl::parse(url, &["context", "kubeconfig", "in_cluster", "lease_names"])?;
-    let is_label = parsed
+pub(super) fn parse_url(url: &crate::url::Url) -> Result<Address, Error> {
+    let settings = Settings::new(url)?;
+    let is_label = url
         .hosts
         .chars()
         .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
-    if !is_label || parsed.login().is_some() || !parsed.path.trim_matches('/').is_empty() {
+    if !is_label || url.login.is_some() || !url.path.trim_matches('/').is_empty() {
         let message = "the URL names no valid namespace: write kubernetes://NAMESPACE, with a-z, 0-9 and -; the server and the user come from the kubeconfig";
         return Err(Error::config(message));
     }
-    parsed.reject_unknown("context, kubeconfig, in_cluster and lease_names")?;
+    settings.reject_unknown()?;
 
-    let lease_names = match parsed
+    let lease_names = match settings
         .get("lease_names")
         .map(str::to_ascii_lowercase)
         .as_deref()
@@ -92,13 +92,13 @@ pub(super) fn parse_url(url: &str) -> Result<Address, Error> {
         None => None,
         Some("hashed") => Some(LeaseNames::Hashed),
         Some("literal") => Some(LeaseNames::Literal),
-        Some(_) => return Err(parsed.invalid("lease_names", "literal or hashed")),
+        Some(_) => return Err(settings.invalid("lease_names", "literal or hashed")),
     };
 
-    let option = |name| parsed.get(name).map(str::to_owned);
+    let option = |name| settings.get(name).map(str::to_owned);
     let context = option("context");
     let kubeconfig = option("kubeconfig");
-    let in_cluster = match parsed
+    let in_cluster = match settings
         .get("in_cluster")
         .map(str::to_ascii_lowercase)
         .as_deref()
@@ -107,13 +107,13 @@ pub(super) fn parse_url(url: &str) -> Result<Address, Error> {
         Some("true") if context.is_none() && kubeconfig.is_none() => Some(true),
         Some("false") => Some(false),
         Some("true") => {
-            return Err(parsed.invalid("in_cluster", "false if context or kubeconfig is set"));
+            return Err(settings.invalid("in_cluster", "false if context or kubeconfig is set"));
         }
-        Some(_) => return Err(parsed.invalid("in_cluster", "true or false")),
+        Some(_) => return Err(settings.invalid("in_cluster", "true or false")),
     };
 
-    let namespace = parsed.hosts.clone();
-    let verify = parsed.verify;
+    let namespace = url.hosts.clone();
+    let verify = settings.verify;
     Ok(Address {
         namespace,
         context,
@@ -401,7 +401,7 @@ users:
         let files = files.into_string().unwrap();
         Cluster::find(&Address {
             kubeconfig: Some(files),
-            ..parse_url(url)?
+            ..parse_url(&crate::url::Url::parse(url).unwrap())?
         })
     }
 
@@ -426,7 +426,7 @@ users:
         fs::write(&file, format!("shared: &shared {{namespace: jobs}}{text}")).unwrap();
         let address = Address {
             kubeconfig: Some(file.path().display().to_string()),
-            ..parse_url(url)?
+            ..parse_url(&crate::url::Url::parse(url).unwrap())?
         };
         Ok(Cluster::find(&address)?.namespace)
     }
@@ -490,7 +490,12 @@ users:
             _ => None,
         };
         let describe = |url: &str| {
-            let cluster = Cluster::find_in(&parse_url(url).unwrap(), env_var, home).unwrap();
+            let cluster = Cluster::find_in(
+                &parse_url(&crate::url::Url::parse(url).unwrap()).unwrap(),
+                env_var,
+                home,
+            )
+            .unwrap();
             format!(
                 "{} {} {}",
                 cluster.server,
@@ -517,7 +522,8 @@ users:
 
     #[test]
     fn error_names_missing_kubeconfig() {
-        let address = parse_url("kubernetes:?kubeconfig=/no/file").unwrap();
+        let address =
+            parse_url(&crate::url::Url::parse("kubernetes:?kubeconfig=/no/file").unwrap()).unwrap();
         let error = Cluster::find(&address).err().unwrap().to_string();
         assert!(error.contains("no kubeconfig /no/file"), "{error}");
     }

@@ -8,6 +8,7 @@ use crate::error::{Error, ErrorKind};
 use crate::finding::Finding;
 use crate::finding::text::quoted;
 use crate::runtime::Runtime;
+use crate::url::Url;
 use reqwest::Method;
 use serde_json::json;
 
@@ -18,7 +19,7 @@ const VERBS: [&str; 6] = ["get", "list", "watch", "create", "patch", "delete"];
 ///
 /// # Errors
 /// Fails if the server is unreachable or rejects this user.
-pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding>, Error> {
+pub(crate) async fn diagnose(url: &Url, runtime: &Runtime) -> Result<Vec<Finding>, Error> {
     let tag_error = |error: Error| error.with_engine(NAME);
     let cluster = Cluster::find(&cluster::parse_url(url).map_err(tag_error)?).map_err(tag_error)?;
     let api = Api::new(cluster, runtime).map_err(tag_error)?;

@@ -38,6 +38,7 @@ use crate::engines::record::support::store_clock::StoreClock;
 use crate::error::{Error, ErrorKind};
 use crate::net::http;
 use crate::runtime::{Runtime, Unpoisoned};
+use crate::url::Url;
 use api::{Api, ApiResponse};
 use async_trait::async_trait;
 use cluster::{Cluster, LeaseNames};
@@ -62,7 +63,7 @@ const NAME: &str = "kubernetes";
 ///
 /// # Cancel safety
 /// If the future is dropped, its request stops within 30 s.
-pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
+pub(crate) async fn connect(url: &Url, context: Context) -> Result<Arc<dyn Engine>, Error> {
     let tag_error = |error: Error| error.with_engine(NAME);
     let address = cluster::parse_url(url).map_err(tag_error)?;
     let cluster = Cluster::find(&address).map_err(tag_error)?;
@@ -94,8 +95,9 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
 
 /// Returns the namespace of a URL, without connecting.
 #[cfg(any(test, fuzzing))]
-pub(crate) fn destination(url: &str) -> Result<String, Error> {
-    Ok(cluster::parse_url(url)?.namespace)
+pub(crate) fn destination(url: &Url) -> Result<String, Error> {
+    let address = cluster::parse_url(url)?;
+    Ok(format!("{} | {address:?}", address.namespace))
 }
 
 /// Checks the namespace and the user's permissions. Only a dry run shows that a namespace is missing,

@@ -1,6 +1,6 @@
 //! The server and the login that a `mysql:` URL names, as options of the driver.
 //!
-//! `StoreUrl` first takes the options that all stores share, including those that relax TLS. This
+//! `Settings` first takes the options that all stores share, including those that relax TLS. This
 //! file reads MySQL's own options, and leaves the rest to the driver.
 
 #[cfg(feature = "tls")]
@@ -9,8 +9,8 @@ use super::{CLEAR, FLOOR, SCHEMA, fill_floor_sql};
 use crate::engines::record::support::statements::one_line;
 use crate::error::Error;
 use crate::net::Verify;
-use crate::url::settings::{StoreUrl, decode, format_address, host_and_port};
-use crate::url::{CredentialSource, invalid_option, unknown_option};
+use crate::url::settings::{Settings, decode, format_address, host_and_port};
+use crate::url::{CredentialSource, Url, unknown_option};
 use futures_util::FutureExt;
 use leasehold_core::ResourceName;
 use mysql_async::{Conn, Opts, OptsBuilder, UrlError};
@@ -32,33 +32,18 @@ pub(super) struct Target {
     pub(super) tls: Option<Tls>,
 }
 
-/// The URL options that the driver does not know.
-const EXTRA_OPTIONS: &[&str] = &[
-    "tls",
-    "ssl",
-    "ssl-mode",
-    "sslaccept",
-    "ca",
-    "ssl-ca",
-    "cert",
-    "ssl-cert",
-    "key",
-    "ssl-key",
-    "unix_socket",
-];
-
 impl Target {
     /// Parses a URL. Errors never include it, since it may contain a password.
-    pub(super) fn parse(url: &str) -> Result<Target, Error> {
-        let mut parsed = StoreUrl::parse(url, EXTRA_OPTIONS)?;
-        let encrypted = parsed.wants_tls(mysql_options_require_tls(&parsed)?)?;
+    pub(super) fn parse(url: &Url) -> Result<Target, Error> {
+        let mut settings = Settings::new(url)?;
+        let encrypted = settings.wants_tls(mysql_options_require_tls(&settings)?)?;
 
-        if parsed.hosts.contains(',') {
+        if url.hosts.contains(',') {
             return Err(Error::config(
                 "the URL names several servers: name only the primary",
             ));
         }
-        let (name, port) = host_and_port(&parsed.hosts).ok_or_else(invalid_url)?;
+        let (name, port) = host_and_port(&url.hosts).ok_or_else(invalid_url)?;
         let name = decode(name).ok_or_else(invalid_url)?;
         let name = if name.is_empty() {
             "localhost".to_owned()
@@ -69,7 +54,7 @@ impl Target {
 
         let decode_lossy =
             |encoded: &str| percent_decode_str(encoded).decode_utf8_lossy().into_owned();
-        let database = parsed
+        let database = url
             .path
             .split('/')
             .nth(1)
@@ -81,9 +66,10 @@ impl Target {
             ));
         }
 
-        let (user, password) = parsed.login().unwrap_or_default();
+        let (user, password) = url.user_and_password().unwrap_or_default();
         // The driver parses the options that Leasehold does not know, from a URL with a dummy host.
-        let driver_options = Opts::from_url(&format!("mysql://host/?{}", parsed.unknown.join("&")));
+        let unknown: Vec<String> = settings.unknown.iter().map(|it| it.to_string()).collect();
+        let driver_options = Opts::from_url(&format!("mysql://host/?{}", unknown.join("&")));
         let builder =
             OptsBuilder::from_opts(driver_options.map_err(|error| option_error(url, error))?)
                 .ip_or_hostname(&*name)
@@ -99,7 +85,7 @@ impl Target {
                 .tcp_keepalive(Some(Duration::from_secs(10)));
 
         // The driver calls this option `socket`.
-        let builder = match parsed.get("unix_socket") {
+        let builder = match settings.get("unix_socket") {
             Some(file) => builder.socket(Some(file)),
             None => builder,
         };
@@ -108,19 +94,13 @@ impl Target {
         // Preferred TLS encrypts without verification, and falls back to plain text. It does not
         // apply if TLS is mandatory, as the driver's own `require_ssl=true` also makes it, or on a
         // Unix socket, which has no TLS.
-        let prefers_tls = parsed.prefers_tls
+        let prefers_tls = settings.prefers_tls
             && !encrypted
             && cfg!(feature = "tls")
             && options.ssl_opts().is_none()
             && options.socket().is_none();
         if prefers_tls {
-            parsed.verify = Verify::Nothing;
-        }
-        #[cfg(not(feature = "tls"))]
-        if encrypted {
-            return Err(Error::unsupported(
-                "TLS needs the feature tls, which this build lacks",
-            ));
+            settings.verify = Verify::Nothing;
         }
 
         let endpoint = options
@@ -132,7 +112,7 @@ impl Target {
             endpoint,
             credentials: CredentialSource::default(),
             #[cfg(feature = "tls")]
-            tls: (encrypted || prefers_tls).then(|| Tls::from_url(&parsed)),
+            tls: (encrypted || prefers_tls).then(|| Tls::new(&settings)),
         })
     }
 
@@ -227,13 +207,12 @@ fn invalid_url() -> Error {
 }
 
 /// The error for an option that is passed to the driver.
-fn option_error(url: &str, error: UrlError) -> Error {
+fn option_error(url: &Url, error: UrlError) -> Error {
     match error {
         UrlError::UnknownParameter { param } => {
             unknown_option(&param, "ssl-mode, ca, cert, key and socket")
         }
-        UrlError::InvalidParamValue { param, value } => invalid_option(
-            url,
+        UrlError::InvalidParamValue { param, value } => url.invalid_option(
             &param,
             &value,
             "a value of the type that the crate mysql_async documents",
@@ -243,10 +222,10 @@ fn option_error(url: &str, error: UrlError) -> Error {
 }
 
 /// Reads `ssl-mode` and `sslaccept`. The values `PREFERRED` and `accept_invalid_certs` are valid
-/// too, but never arrive here, because `StoreUrl` has taken them.
-fn mysql_options_require_tls(parsed: &StoreUrl) -> Result<bool, Error> {
-    let ssl_accept = parsed.get("sslaccept").map(str::to_ascii_lowercase);
-    let mode = parsed
+/// too, but never arrive here, because `Settings` has taken them.
+fn mysql_options_require_tls(settings: &Settings<'_>) -> Result<bool, Error> {
+    let ssl_accept = settings.get("sslaccept").map(str::to_ascii_lowercase);
+    let mode = settings
         .get("ssl-mode")
         .map(|mode| mode.to_ascii_uppercase().replace('-', "_"));
 
@@ -254,11 +233,11 @@ fn mysql_options_require_tls(parsed: &StoreUrl) -> Result<bool, Error> {
         None => match ssl_accept.as_deref() {
             None => Ok(false),
             Some("strict") => Ok(true),
-            Some(_) => Err(parsed.invalid("sslaccept", "strict or accept_invalid_certs")),
+            Some(_) => Err(settings.invalid("sslaccept", "strict or accept_invalid_certs")),
         },
         Some("DISABLED" | "DISABLE") => Ok(false),
         Some("REQUIRED" | "REQUIRE" | "VERIFY_CA" | "VERIFY_IDENTITY" | "VERIFY_FULL") => Ok(true),
-        Some(_) => Err(parsed.invalid(
+        Some(_) => Err(settings.invalid(
             "ssl-mode",
             "DISABLED, PREFERRED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY",
         )),
@@ -268,6 +247,10 @@ fn mysql_options_require_tls(parsed: &StoreUrl) -> Result<bool, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse(url: &str) -> Result<Target, Error> {
+        Target::parse(&Url::parse(url)?)
+    }
 
     #[test]
     fn url_yields_endpoint_login_and_database() {
@@ -308,7 +291,7 @@ mod tests {
                 options,
                 endpoint: actual,
                 ..
-            } = Target::parse(url).unwrap();
+            } = parse(url).unwrap();
 
             assert_eq!(actual, endpoint, "{url}");
             assert_eq!(
@@ -332,7 +315,7 @@ mod tests {
             ("mysql://u:hunter2@h/db?ssl-mode=MAYBE", "expected DISABLED"),
             ("mysql://u:hunter2@h:x/db", "cannot be read"),
         ] {
-            let error = Target::parse(url).err().unwrap();
+            let error = parse(url).err().unwrap();
             assert!(error.to_string().contains(expected), "{error}");
             assert!(!format!("{error:?}").contains("hunter2"), "{error:?}");
         }
@@ -340,21 +323,14 @@ mod tests {
 
     #[test]
     fn setup_sql_is_one_line_with_quoted_names() {
-        let sql = Target::parse("mysql://u@h/my-app")
+        let sql = parse("mysql://u@h/my-app")
             .unwrap()
             .setup_sql("o'neill@10.%", false);
         assert!(sql.starts_with("USE `my-app`; CREATE TABLE IF NOT EXISTS leasehold_lock ("));
         assert!(sql.ends_with(" ON leasehold_lock TO 'o''neill'@'10.%';") && !sql.contains('\n'));
-        let sql = Target::parse("mysql://u@h/app")
+        let sql = parse("mysql://u@h/app")
             .unwrap()
             .setup_sql("CORP\\joe@%", false);
         assert!(sql.ends_with(r" TO 'CORP\\joe'@'%';"), "{sql}");
-    }
-
-    #[test]
-    fn every_option_may_follow_a_password() {
-        for name in EXTRA_OPTIONS {
-            assert!(crate::url::known::is_known_option(name), "{name}");
-        }
     }
 }

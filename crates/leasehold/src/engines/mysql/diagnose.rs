@@ -11,6 +11,7 @@ use crate::error::Error;
 use crate::finding::Finding;
 use crate::net::dial;
 use crate::runtime::Runtime;
+use crate::url::Url;
 use futures_util::future::join_all;
 use mysql_async::prelude::Queryable;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +30,7 @@ const VARIABLES: &str = "'innodb_flush_log_at_trx_commit', 'sync_binlog', 'log_b
 const FLUSH_COST: &str = "the commits of every application on this server wait for the disk";
 
 /// Checks the server at `url`, and creates nothing. Fails if it is unreachable or rejects the user.
-pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding>, Error> {
+pub(crate) async fn diagnose(url: &Url, runtime: &Runtime) -> Result<Vec<Finding>, Error> {
     let target = Target::parse(url).map_err(|error| error.with_engine(NAME))?;
     let timed_out = dial::no_connection(&target.endpoint, ErrorKind::TimedOut);
     let name = target.database().to_owned();

@@ -3,7 +3,7 @@
 use crate::error::Error;
 use crate::net::Verify;
 use crate::net::tls::{self, Pem, Renewable, Roots};
-use crate::url::settings::StoreUrl;
+use crate::url::settings::Settings;
 use mysql_async::{ClientIdentity, SslOpts};
 use rustls::pki_types::{CertificateDer, PrivatePkcs1KeyDer};
 
@@ -17,18 +17,18 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    pub(super) fn from_url(url: &StoreUrl) -> Tls {
-        let roots = url.ca_file().map(|file| {
+    pub(super) fn new(settings: &Settings<'_>) -> Tls {
+        let roots = settings.ca_file().map(|file| {
             let source = tls::read_file("certificates", file)?;
             Renewable::new([source], |[pem]| tls::signing_certs(pem))
         });
-        let identity = url.client_cert().map(|(certificate, key)| {
+        let identity = settings.client_cert().map(|(certificate, key)| {
             Renewable::new(tls::read_identity(certificate, key)?, parse_identity)
         });
 
         Tls {
-            common: common_options(url),
-            verify: url.verify,
+            common: common_options(settings),
+            verify: settings.verify,
             roots,
             identity,
         }
@@ -74,23 +74,23 @@ impl Tls {
     }
 }
 
-fn common_options(url: &StoreUrl) -> SslOpts {
+fn common_options(settings: &Settings<'_>) -> SslOpts {
     // The driver needs a root certificate even if it verifies nothing.
-    if url.verify == Verify::Nothing {
+    if settings.verify == Verify::Nothing {
         return SslOpts::default().with_danger_accept_invalid_certs(true);
     }
 
     let mut options = SslOpts::default().with_disable_built_in_roots(true);
-    if url.ca_file().is_none() {
+    if settings.ca_file().is_none() {
         options = with_roots(options, &tls::system_roots());
     }
 
     // `VERIFY_CA` accepts any host name, but only with a CA file. With the system's roots, every
     // publicly signed certificate would pass.
-    let mode = url.get("ssl-mode").unwrap_or_default();
+    let mode = settings.get("ssl-mode").unwrap_or_default();
     let any_host =
-        mode.replace('-', "_").eq_ignore_ascii_case("VERIFY_CA") && url.ca_file().is_some();
-    if any_host || url.verify == Verify::Chain {
+        mode.replace('-', "_").eq_ignore_ascii_case("VERIFY_CA") && settings.ca_file().is_some();
+    if any_host || settings.verify == Verify::Chain {
         // To skip the name check, the driver ignores certificate errors whose text contains
         // `NotValidForName`. The text of a mismatch quotes the expected name, so using that word as
         // the name makes the driver recognize it.

@@ -6,19 +6,10 @@ use crate::error::Error;
 use crate::net::http::{self, Http, HttpRoute};
 use crate::runtime::Runtime;
 use crate::url::Url;
-use crate::url::settings::{StoreUrl, decode};
+use crate::url::settings::{Settings, decode};
 use object_store::ObjectStore;
 use object_store::path::Path;
 use std::sync::Arc;
-
-const OPTIONS: [&str; 6] = [
-    "endpoint",
-    "region",
-    "credentials",
-    "profile",
-    "account",
-    "ca",
-];
 
 /// The bucket and the folder that contain the locks.
 pub(super) struct Bucket {
@@ -49,9 +40,9 @@ enum Cloud {
 }
 
 /// Returns the address and the options of a URL. Fails with `Config` if it is invalid.
-pub(super) fn parse_url(url: &str) -> Result<(Address, StoreUrl), Error> {
-    let parsed = StoreUrl::parse(url, &OPTIONS)?;
-    let cloud = match Url::parse(url).scheme_name() {
+pub(super) fn parse_url(url: &Url) -> Result<(Address, Settings<'_>), Error> {
+    let settings = Settings::new(url)?;
+    let cloud = match &*url.scheme_name {
         "s3" => Cloud::S3,
         "gs" => Cloud::Google,
         _ => Cloud::Azure,
@@ -63,7 +54,7 @@ pub(super) fn parse_url(url: &str) -> Result<(Address, StoreUrl), Error> {
         Cloud::Azure => "az://CONTAINER/PREFIX?account=NAME",
     };
 
-    if parsed.login().is_some() {
+    if url.login.is_some() {
         let reason = "with no user and no password: credentials come from the cloud's own tools";
         return Err(Error::config(format!(
             "the URL of a bucket must be {syntax}, {reason}"
@@ -76,8 +67,8 @@ pub(super) fn parse_url(url: &str) -> Result<(Address, StoreUrl), Error> {
                 .chars()
                 .all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
     };
-    let prefix = if is_name(&parsed.hosts) {
-        decode(&parsed.path)
+    let prefix = if is_name(&url.hosts) {
+        decode(&url.path)
     } else {
         None
     };
@@ -87,8 +78,8 @@ pub(super) fn parse_url(url: &str) -> Result<(Address, StoreUrl), Error> {
         )));
     };
 
-    parsed.reject_unknown("endpoint, region, credentials, profile, account and ca")?;
-    let endpoint = parsed.get("endpoint").map(|endpoint| {
+    settings.reject_unknown()?;
+    let endpoint = settings.get("endpoint").map(|endpoint| {
         if endpoint.contains("://") {
             endpoint.to_owned()
         } else {
@@ -100,10 +91,10 @@ pub(super) fn parse_url(url: &str) -> Result<(Address, StoreUrl), Error> {
         .as_ref()
         .is_some_and(|endpoint| !endpoint.parse().is_ok_and(is_http))
     {
-        return Err(parsed.invalid("endpoint", "https://HOST:PORT or http://HOST:PORT"));
+        return Err(settings.invalid("endpoint", "https://HOST:PORT or http://HOST:PORT"));
     }
 
-    let bucket = parsed.hosts.clone();
+    let bucket = url.hosts.clone();
     let folder = format!("{}/leasehold", prefix.trim_matches('/'))
         .trim_matches('/')
         .to_owned();
@@ -114,15 +105,15 @@ pub(super) fn parse_url(url: &str) -> Result<(Address, StoreUrl), Error> {
             folder,
             endpoint,
         },
-        parsed,
+        settings,
     ))
 }
 
 impl Bucket {
     /// Does not connect yet. Fails with `Config` for an invalid URL or host settings, and with
     /// `Permission` without credentials.
-    pub(super) fn new(url: &str, runtime: &Runtime) -> Result<Bucket, Error> {
-        let (address, parsed) = parse_url(url)?;
+    pub(super) fn new(url: &Url, runtime: &Runtime) -> Result<Bucket, Error> {
+        let (address, settings) = parse_url(url)?;
         let folder = Path::parse(&address.folder).map_err(|error| {
             Error::config("the prefix in the URL is not valid in an object name").caused_by(error)
         })?;
@@ -131,7 +122,7 @@ impl Bucket {
             .endpoint
             .as_ref()
             .is_none_or(|url| !url.starts_with("http://"));
-        let trust = http::tls_config(parsed.get("ca"), parsed.verify, is_encrypted)?;
+        let trust = http::tls_config(settings.get("ca"), settings.verify, is_encrypted)?;
         let endpoint = address.endpoint.as_deref();
         let http = Arc::new(Http::new(
             HttpRoute::new(trust, endpoint.unwrap_or_default()),
@@ -139,7 +130,7 @@ impl Bucket {
         )?);
 
         let opener = BucketOpener {
-            url: &parsed,
+            settings: &settings,
             endpoint,
             transport: Transport::new(Arc::clone(&http)),
         };
@@ -177,10 +168,10 @@ mod tests {
                 "team/a b/leasehold",
             ),
         ] {
-            let (address, _) = parse_url(url).unwrap();
+            let (address, _) = parse_url(&Url::parse(url).unwrap()).unwrap();
             assert_eq!((&*address.bucket, &*address.folder), (bucket, folder));
         }
-        let (address, _) = parse_url("s3://a?endpoint=minio:9000").unwrap();
+        let (address, _) = parse_url(&Url::parse("s3://a?endpoint=minio:9000").unwrap()).unwrap();
         assert_eq!(address.endpoint.as_deref(), Some("https://minio:9000"));
     }
 
@@ -192,7 +183,10 @@ mod tests {
             ("gs://locks?regoin=x", "regoin"),
             ("az://lo:cks", "az://CONTAINER"),
         ] {
-            let error = parse_url(url).err().unwrap().to_string();
+            let error = parse_url(&Url::parse(url).unwrap())
+                .err()
+                .unwrap()
+                .to_string();
             assert!(
                 error.contains(expected) && !error.contains("hunter2"),
                 "{error}"

@@ -6,6 +6,7 @@ use crate::engines::record::support::store_clock;
 use crate::error::Error;
 use crate::finding::Finding;
 use crate::runtime::Runtime;
+use crate::url::Url;
 use std::time::Duration;
 
 /// A larger skew gets a warning. S3 rejects requests from a host whose clock is 15 minutes off.
@@ -15,7 +16,7 @@ const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// Fails if the store is unreachable, rejects this user, or has no conditional writes.
-pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding>, Error> {
+pub(crate) async fn diagnose(url: &Url, runtime: &Runtime) -> Result<Vec<Finding>, Error> {
     let tag_error = |error: Error| error.with_engine(NAME);
     let bucket = Bucket::new(url, runtime).map_err(tag_error)?;
     let etags = bucket.probe(runtime).run().await.map_err(tag_error)?;

@@ -36,6 +36,7 @@ use crate::engines::record::support::store_clock::StoreClock;
 use crate::error::{Error, ErrorKind};
 use crate::net::http;
 use crate::runtime::{Runtime, Unpoisoned};
+use crate::url::Url;
 use async_trait::async_trait;
 use config::Bucket;
 use futures_util::future::{ready, try_join_all};
@@ -63,7 +64,7 @@ const NAME: &str = "objects";
 ///
 /// # Cancel safety
 /// If the future is dropped, its requests stop within 30 s.
-pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
+pub(crate) async fn connect(url: &Url, context: Context) -> Result<Arc<dyn Engine>, Error> {
     let tag_error = |error: Error| error.with_engine(NAME);
     let bucket = Bucket::new(url, &context.runtime).map_err(tag_error)?;
 
@@ -83,7 +84,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
     )
     .await;
     let etags = etags.map_err(|error| match error.kind() {
-        ErrorKind::Unavailable => error.with_server(&crate::url::Url::parse(url).title()),
+        ErrorKind::Unavailable => error.with_server(&url.title()),
         _ => error,
     });
     let etags = etags.map_err(tag_error)?;
@@ -106,7 +107,7 @@ pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Err
 
 /// Returns the bucket, folder and endpoint of a URL, without connecting.
 #[cfg(any(test, fuzzing))]
-pub(crate) fn destination(url: &str) -> Result<String, Error> {
+pub(crate) fn destination(url: &Url) -> Result<String, Error> {
     let (address, _) = config::parse_url(url)?;
     let server = address
         .endpoint

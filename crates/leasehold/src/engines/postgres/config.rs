@@ -9,8 +9,8 @@ use crate::net::{Verify, dial};
 use crate::runtime::Runtime;
 use crate::runtime::system::user_paths;
 use crate::url::libpq_tls::{LibpqTls, SSL_MODES};
-use crate::url::settings::{StoreUrl, decode, format_address, host_and_port};
-use crate::url::{CredentialSource, Credentials};
+use crate::url::settings::{Settings, decode, format_address, host_and_port};
+use crate::url::{CredentialSource, Credentials, Url};
 use percent_encoding::percent_decode_str;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -47,41 +47,6 @@ pub(super) struct Host {
     pub(super) tls_variables: Vec<String>,
 }
 
-/// The valid URL options. Those from `application_name` on are ignored: locks need fixed values.
-const OPTIONS: &[&str] = &[
-    "lock_schema",
-    "schema",
-    "user",
-    "password",
-    "passfile",
-    "dbname",
-    "host",
-    "hostaddr",
-    "port",
-    "options",
-    "connect_timeout",
-    "tls",
-    "ssl",
-    "sslmode",
-    "ca",
-    "sslrootcert",
-    "cert",
-    "sslcert",
-    "key",
-    "sslkey",
-    "channel_binding",
-    "sslnegotiation",
-    "application_name",
-    "keepalives",
-    "keepalives_idle",
-    "keepalives_interval",
-    "keepalives_retries",
-    "load_balance_hosts",
-    "sslaccept",
-    "target_session_attrs",
-    "tcp_user_timeout",
-];
-
 /// Settings that the guarantees depend on; a role or a database may have other defaults. The first
 /// one shows whether they reach the server, since a pooler drops or rejects them. The last three
 /// keep a query plan that was made for a small table fast as the table grows.
@@ -96,71 +61,65 @@ const DEFAULT_USER: &str = "postgres";
 
 impl Target {
     /// Parses a URL. Errors never include it, since it may contain a password.
-    pub(super) fn parse(url: &str) -> Result<Target, Error> {
+    pub(super) fn parse(url: &Url) -> Result<Target, Error> {
         Target::parse_with_env(url, |name| std::env::var(name).ok())
     }
 
     /// Only the environment variables for login and encryption apply. The others that `psql` reads
     /// could select different locks than the URL does.
-    fn parse_with_env(url: &str, env: impl Fn(&str) -> Option<String>) -> Result<Target, Error> {
-        let mut parsed = StoreUrl::parse(url, OPTIONS)?;
-        parsed.reject_unknown("lock_schema, sslmode, ca, cert, key and most of those of psql")?;
+    fn parse_with_env(url: &Url, env: impl Fn(&str) -> Option<String>) -> Result<Target, Error> {
+        let mut settings = Settings::new(url)?;
+        settings.reject_unknown()?;
         let env = |name: &str| env(name).filter(|value| !value.is_empty());
-        check_values(&parsed)?;
+        check_values(&settings)?;
 
-        // This adds libpq's TLS variables, such as `PGSSLMODE`, to the options of `parsed`.
-        let libpq = LibpqTls::apply(&mut parsed, env)?;
+        // This adds libpq's TLS variables, such as `PGSSLMODE`, to the options of `settings`.
+        let libpq = LibpqTls::apply(&mut settings, env)?;
         let add_env_hint = |error| with_env_hint(error, &libpq.requirements);
-        let mode = parsed.get("sslmode");
-        let is_requested = wants_tls(mode).ok_or_else(|| parsed.invalid("sslmode", SSL_MODES))?;
-        let encrypted = parsed.wants_tls(is_requested)?;
+        let mode = settings.get("sslmode");
+        let is_requested = wants_tls(mode).ok_or_else(|| settings.invalid("sslmode", SSL_MODES))?;
+        let encrypted = settings.wants_tls(is_requested)?;
         // Preferred TLS, as with `sslmode=prefer`, encrypts if the server can and verifies nothing.
         // It does not apply if TLS is required.
-        parsed.prefers_tls &= !encrypted && cfg!(feature = "tls");
-        if parsed.prefers_tls {
-            parsed.verify = Verify::Nothing;
+        settings.prefers_tls &= !encrypted && cfg!(feature = "tls");
+        if settings.prefers_tls {
+            settings.verify = Verify::Nothing;
         }
 
-        let passfile = parsed
+        let passfile = settings
             .get("passfile")
             .map(str::to_owned)
             .or_else(|| env("PGPASSFILE"));
         let password_file = passfile.or_else(|| user_paths::pgpass(env)).map(Into::into);
 
-        let mut common = common_config(&parsed, env).ok_or_else(invalid_url)?;
-        configure_tls(&mut common, &parsed, encrypted).map_err(add_env_hint)?;
-        let mut hosts = parse_hosts(&parsed, &common).ok_or_else(invalid_url)?;
+        let mut common = common_config(&settings, env).ok_or_else(invalid_url)?;
+        configure_tls(&mut common, &settings, encrypted).map_err(add_env_hint)?;
+        let mut hosts = parse_hosts(&settings, &common).ok_or_else(invalid_url)?;
         hosts
             .iter_mut()
             .for_each(|host| host.tls_variables.clone_from(&libpq.requirements));
 
         // Other programs also use the option `schema`, for their own tables.
-        let option = if parsed.get("lock_schema").is_some() {
+        let option = if settings.get("lock_schema").is_some() {
             "lock_schema"
         } else {
             "schema"
         };
-        let schema = parsed.get(option).unwrap_or("leasehold");
+        let schema = settings.get(option).unwrap_or("leasehold");
         if !is_bare_identifier(schema) {
-            return Err(parsed.invalid(option, SCHEMA_NAMES));
+            return Err(settings.invalid(option, SCHEMA_NAMES));
         }
         let sql = Sql::new(schema, common.get_user().unwrap_or(DEFAULT_USER));
 
         #[cfg(feature = "tls")]
-        let tls = (encrypted || parsed.prefers_tls)
-            .then(|| Tls::from_url(&parsed, &libpq).map_err(add_env_hint))
+        let tls = (encrypted || settings.prefers_tls)
+            .then(|| Tls::new(&settings, &libpq).map_err(add_env_hint))
             .transpose()?;
-        #[cfg(not(feature = "tls"))]
-        if encrypted {
-            return Err(add_env_hint(Error::unsupported(
-                "TLS needs the feature tls, which this build lacks",
-            )));
-        }
 
         Ok(Target {
             hosts,
             sql,
-            has_lock_schema: parsed.get("lock_schema").is_some(),
+            has_lock_schema: settings.get("lock_schema").is_some(),
             credentials: CredentialSource::default(),
             password_file,
             #[cfg(feature = "tls")]
@@ -224,8 +183,8 @@ pub(super) fn with_env_hint(error: Error, variables: &[String]) -> Error {
     }
 }
 
-fn check_values(parsed: &StoreUrl) -> Result<(), Error> {
-    let is_ok = |name: &str, is_valid: fn(&str) -> bool| parsed.get(name).is_none_or(is_valid);
+fn check_values(settings: &Settings<'_>) -> Result<(), Error> {
+    let is_ok = |name: &str, is_valid: fn(&str) -> bool| settings.get(name).is_none_or(is_valid);
     let ports = |text: &str| {
         text.split(',')
             .all(|port| port.is_empty() || port.parse::<u16>().is_ok())
@@ -252,7 +211,7 @@ fn check_values(parsed: &StoreUrl) -> Result<(), Error> {
         return Ok(());
     };
 
-    Err(parsed.invalid(name, expected))
+    Err(settings.invalid(name, expected))
 }
 
 fn invalid_url() -> Error {
@@ -262,19 +221,19 @@ fn invalid_url() -> Error {
 }
 
 /// The settings that all hosts share: the user, the database and the connection options.
-fn common_config(parsed: &StoreUrl, env: impl Fn(&str) -> Option<String>) -> Option<Config> {
-    let (name, password) = parsed.login().unwrap_or_default();
-    let name = parsed
+fn common_config(settings: &Settings<'_>, env: impl Fn(&str) -> Option<String>) -> Option<Config> {
+    let (name, password) = settings.url.user_and_password().unwrap_or_default();
+    let name = settings
         .get("user")
         .map_or_else(|| decode(name), |name| Some(name.to_owned()))?;
     let password = password.map(|password| percent_decode_str(password).collect::<Vec<u8>>());
     let password = password
-        .or_else(|| parsed.get("password").map(Into::into))
+        .or_else(|| settings.get("password").map(Into::into))
         .or_else(|| env("PGPASSWORD").map(Into::into));
 
-    let path = parsed.path.strip_prefix('/').unwrap_or_default();
+    let path = settings.url.path.strip_prefix('/').unwrap_or_default();
     let path = decode(path.strip_suffix('/').unwrap_or(path))?;
-    let database = parsed.get("dbname").unwrap_or(&path);
+    let database = settings.get("dbname").unwrap_or(&path);
 
     let mut config = Config::new();
     config.application_name("leasehold");
@@ -296,10 +255,10 @@ fn common_config(parsed: &StoreUrl, env: impl Fn(&str) -> Option<String>) -> Opt
     let from_env = || env("PGUSER").unwrap_or_else(|| DEFAULT_USER.to_owned());
     config.user(if name.is_empty() { from_env() } else { name });
 
-    if let Some(options) = parsed.get("options") {
+    if let Some(options) = settings.get("options") {
         config.options(options);
     }
-    let seconds = parsed
+    let seconds = settings
         .get("connect_timeout")
         .map_or(Some(0), |seconds| seconds.parse().ok())?;
     if seconds > 0 {
@@ -309,8 +268,12 @@ fn common_config(parsed: &StoreUrl, env: impl Fn(&str) -> Option<String>) -> Opt
     Some(config)
 }
 
-fn configure_tls(config: &mut Config, parsed: &StoreUrl, encrypted: bool) -> Result<(), Error> {
-    let optional_mode = if parsed.prefers_tls {
+fn configure_tls(
+    config: &mut Config,
+    settings: &Settings<'_>,
+    encrypted: bool,
+) -> Result<(), Error> {
+    let optional_mode = if settings.prefers_tls {
         SslMode::Prefer
     } else {
         SslMode::Disable
@@ -322,7 +285,7 @@ fn configure_tls(config: &mut Config, parsed: &StoreUrl, encrypted: bool) -> Res
     });
 
     config.channel_binding(
-        match parsed
+        match settings
             .get("channel_binding")
             .map(str::to_ascii_lowercase)
             .as_deref()
@@ -335,11 +298,13 @@ fn configure_tls(config: &mut Config, parsed: &StoreUrl, encrypted: bool) -> Res
                     "channel_binding=require needs TLS: add sslmode=require",
                 ));
             }
-            Some(_) => return Err(parsed.invalid("channel_binding", "disable, prefer or require")),
+            Some(_) => {
+                return Err(settings.invalid("channel_binding", "disable, prefer or require"));
+            }
         },
     );
 
-    if parsed.get("sslnegotiation") == Some("direct") {
+    if settings.get("sslnegotiation") == Some("direct") {
         if !encrypted {
             return Err(Error::config(
                 "sslnegotiation=direct needs TLS: add sslmode=require",
@@ -352,10 +317,10 @@ fn configure_tls(config: &mut Config, parsed: &StoreUrl, encrypted: bool) -> Res
 }
 
 /// The URL's hosts. As in `psql`, the options `host`, `hostaddr` and `port` take precedence.
-fn parse_hosts(parsed: &StoreUrl, common: &Config) -> Option<Vec<Host>> {
-    let addresses = parsed.get("hostaddr");
-    let names = match parsed.get("host") {
-        None if parsed.hosts.is_empty() => addresses,
+fn parse_hosts(settings: &Settings<'_>, common: &Config) -> Option<Vec<Host>> {
+    let addresses = settings.get("hostaddr");
+    let names = match settings.get("host") {
+        None if settings.url.hosts.is_empty() => addresses,
         names => names,
     };
     let list = |text: Option<&str>| -> Vec<String> {
@@ -363,9 +328,9 @@ fn parse_hosts(parsed: &StoreUrl, common: &Config) -> Option<Vec<Host>> {
             .unwrap_or_default()
     };
     let addresses = list(addresses);
-    let ports = list(parsed.get("port"));
+    let ports = list(settings.get("port"));
     let port_in = |text: &str| host_and_port(text).and_then(|(_, port)| port);
-    let url_ports: Vec<Option<u16>> = parsed.hosts.split(',').map(port_in).collect();
+    let url_ports: Vec<Option<u16>> = settings.url.hosts.split(',').map(port_in).collect();
 
     let host = |(index, text): (usize, &str)| {
         let (name, port) = if text.starts_with('/') {
@@ -402,7 +367,7 @@ fn parse_hosts(parsed: &StoreUrl, common: &Config) -> Option<Vec<Host>> {
     };
 
     names
-        .unwrap_or(&parsed.hosts)
+        .unwrap_or(&settings.url.hosts)
         .split(',')
         .enumerate()
         .map(host)
@@ -475,6 +440,10 @@ fn is_bare_identifier(name: &str) -> bool {
 mod tests {
     use super::*;
 
+    fn parse(url: &str) -> Result<Target, Error> {
+        Target::parse(&Url::parse(url)?)
+    }
+
     /// Returns the login, endpoint and database of each host.
     fn resolve(url: &str) -> Vec<String> {
         let env = |name: &str| match name {
@@ -482,7 +451,8 @@ mod tests {
             "PGPASSWORD" => Some("secret".to_owned()),
             _ => None,
         };
-        let target = Target::parse_with_env(url, env).unwrap_or_else(|error| panic!("{error:?}"));
+        let target = Target::parse_with_env(&Url::parse(url).unwrap(), env)
+            .unwrap_or_else(|error| panic!("{error:?}"));
         let formatted = target.hosts.iter().map(
             |Host {
                  endpoint, config, ..
@@ -507,7 +477,7 @@ mod tests {
             "postgres://u:hunter2@h/?shema=1",
             "postgres://u:hunter2",
         ] {
-            let error = Target::parse(url).err().unwrap();
+            let error = parse(url).err().unwrap();
             assert!(!format!("{error:?}").contains("hunter2"), "{error:?}");
         }
     }
@@ -556,13 +526,14 @@ mod tests {
         assert_eq!(resolve("postgres://h"), ["me:secret@h:5432/postgres"]);
         assert_eq!(resolve("postgres://h/db"), ["me:secret@h:5432/db"]);
         assert_eq!(resolve("postgres://u@h"), ["u:secret@h:5432/"]);
-        let without_env = Target::parse_with_env("postgres://h", |_| None).unwrap();
+        let without_env =
+            Target::parse_with_env(&Url::parse("postgres://h").unwrap(), |_| None).unwrap();
         assert_eq!(without_env.hosts[0].config.get_user(), Some("postgres"));
     }
 
     #[test]
     fn lock_schema_overrides_schema_option() {
-        let schema = |url: &str| Target::parse(url).map(|target| target.sql.check_hold);
+        let schema = |url: &str| parse(url).map(|target| target.sql.check_hold);
         let in_schema = |name: &str| Sql::new(name, "postgres").check_hold;
         assert_eq!(schema("postgres://h/db").unwrap(), in_schema("leasehold"));
         assert_eq!(
@@ -576,8 +547,7 @@ mod tests {
 
     #[test]
     fn tls_options_require_tls_scheme_or_sslmode() {
-        let mode =
-            |url: &str| Target::parse(url).map(|target| target.hosts[0].config.get_ssl_mode());
+        let mode = |url: &str| parse(url).map(|target| target.hosts[0].config.get_ssl_mode());
         assert_eq!(mode("postgres://h/db").unwrap(), SslMode::Disable);
 
         for option in [
@@ -638,7 +608,8 @@ mod tests {
             let (name, value) = assignment.split_once('=').unwrap();
             let env = |key: &str| (key == name).then(|| value.to_owned());
 
-            let target = Target::parse_with_env(&format!("postgres://h/db?{options}"), env);
+            let url = Url::parse(&format!("postgres://h/db?{options}")).unwrap();
+            let target = Target::parse_with_env(&url, env);
 
             match (
                 target.map(|target| target.hosts[0].config.get_ssl_mode()),
@@ -647,13 +618,6 @@ mod tests {
                 (Err(error), Err(text)) => assert!(error.to_string().contains(text), "{error}"),
                 (mode, expected) => assert_eq!(mode.ok(), expected.ok(), "{name}={value}"),
             }
-        }
-    }
-
-    #[test]
-    fn every_option_may_follow_a_password() {
-        for name in OPTIONS {
-            assert!(crate::url::known::is_known_option(name), "{name}");
         }
     }
 }

@@ -82,9 +82,13 @@ mod tests {
         let server = PostgresServer::start();
         let (sender, mut events) = record_events();
         let context = context(sender);
-        let (store, _) = open_store(&server.url(), Default::default(), &context)
-            .await
-            .unwrap();
+        let (store, _) = open_store(
+            &crate::url::Url::parse(&server.url()).unwrap(),
+            Default::default(),
+            &context,
+        )
+        .await
+        .unwrap();
         let mut grants = 0;
 
         for (number, case) in cases(600).enumerate() {

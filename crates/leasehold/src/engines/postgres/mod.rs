@@ -33,7 +33,7 @@ use crate::engines::record::store::{
 use crate::engines::record::support::batch::{Batcher, MAX_BATCH_SIZE};
 use crate::engines::record::support::batch_statement::Statement;
 use crate::error::Error;
-use crate::url::CredentialSource;
+use crate::url::{CredentialSource, Url};
 use async_trait::async_trait;
 use config::Target;
 use leasehold_core::ResourceName;
@@ -59,13 +59,8 @@ const NAME: &str = "postgres";
 ///
 /// # Cancel safety
 /// Dropping the future leaves nothing behind.
-pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
-    connect_with_credentials(url, CredentialSource::default(), context).await
-}
-
-/// Like [`connect`], with credentials that replace those of the URL.
-pub(crate) async fn connect_with_credentials(
-    url: &str,
+pub(crate) async fn connect(
+    url: &Url,
     credentials: CredentialSource,
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
@@ -74,7 +69,7 @@ pub(crate) async fn connect_with_credentials(
 }
 
 async fn open_store(
-    url: &str,
+    url: &Url,
     credentials: CredentialSource,
     context: &Context,
 ) -> Result<(Postgres, Claims), Error> {
@@ -122,14 +117,20 @@ async fn open_store(
 
 /// Returns the servers and databases that a URL resolves to, without connecting.
 #[cfg(any(test, fuzzing))]
-pub(crate) fn destination(url: &str) -> Result<String, Error> {
+pub(crate) fn destination(url: &Url) -> Result<String, Error> {
     let target = Target::parse(url)?;
     let hosts = target.hosts.iter().map(
         |config::Host {
              endpoint, config, ..
          }| { format!("{endpoint}/{}", config.get_dbname().unwrap_or_default()) },
     );
-    Ok(hosts.collect::<Vec<_>>().join(", "))
+    let places = hosts.collect::<Vec<_>>().join(", ");
+
+    let config = &target.hosts[0].config;
+    let password = config.get_password().map(String::from_utf8_lossy);
+    let schema = &target.sql.schema_name;
+    let settings = (schema, config.get_user(), password, config.get_ssl_mode());
+    Ok(format!("{places} | {settings:?}"))
 }
 
 /// One database. Notifications arrive on the first connection.

@@ -120,9 +120,13 @@ async fn locked_during_commit(
 async fn assert_only_changes_are_flushed(server: &PostgresServer, url: &str) {
     let url = format!("{url}?lock_schema=leasehold");
     let context = context(EventSender::new(drop));
-    let (store, _) = open_store(&url, Default::default(), &context)
-        .await
-        .unwrap();
+    let (store, _) = open_store(
+        &crate::url::Url::parse(&url).unwrap(),
+        Default::default(),
+        &context,
+    )
+    .await
+    .unwrap();
     server.query(TRIGGER);
     server.set_synchronous_standby("absent");
     let with_timeline = format!("{}\n", super::sql::TIMELINE_MARKER);

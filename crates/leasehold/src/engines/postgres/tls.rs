@@ -4,7 +4,7 @@ use crate::error::Error;
 use crate::net::Verify;
 use crate::net::tls::{Roots, X509, client_config};
 use crate::url::libpq_tls::LibpqTls;
-use crate::url::settings::StoreUrl;
+use crate::url::settings::Settings;
 use rustls::crypto::ring::cipher_suite::{TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384};
 use rustls::pki_types::{InvalidDnsNameError, ServerName, alg_id};
 use rustls::{ClientConfig, ProtocolVersion, SupportedCipherSuite};
@@ -37,18 +37,18 @@ pub(super) struct Stream<S> {
 
 impl Tls {
     /// Fails if a certificate or key file cannot be used.
-    pub(super) fn from_url(url: &StoreUrl, libpq: &LibpqTls) -> Result<Tls, Error> {
-        let mode = url.get("sslmode").unwrap_or_default();
-        let roots = match url.ca_file() {
+    pub(super) fn new(settings: &Settings<'_>, libpq: &LibpqTls) -> Result<Tls, Error> {
+        let mode = settings.get("sslmode").unwrap_or_default();
+        let roots = match settings.ca_file() {
             // As in `psql`, `sslrootcert=system` selects the host's root certificates.
-            Some("system") if url.get("ca").is_none() => Roots::System,
+            Some("system") if settings.get("ca").is_none() => Roots::System,
             Some(file) if libpq.adds_system_roots => Roots::FileAndSystem(file),
             file => file.into(),
         };
         // `verify-ca` skips the host name only with a CA file of its own. With the system's roots,
         // any site with a public certificate could otherwise pose as the server.
         let any_host = matches!(roots, Roots::File(_)) && mode.eq_ignore_ascii_case("verify-ca");
-        let verify = url
+        let verify = settings
             .verify
             .min(if any_host { Verify::Chain } else { Verify::All });
 
@@ -56,12 +56,12 @@ impl Tls {
             .client_cert
             .as_ref()
             .map(|(cert, key)| (&**cert, &**key));
-        let mut config = client_config(roots, verify, url.client_cert().or(from_env))?;
-        if url.get("sslnegotiation") == Some("direct") {
+        let mut config = client_config(roots, verify, settings.client_cert().or(from_env))?;
+        if settings.get("sslnegotiation") == Some("direct") {
             Arc::make_mut(&mut config).alpn_protocols = vec![b"postgresql".to_vec()];
         }
 
-        let binds_channel = url
+        let binds_channel = settings
             .get("channel_binding")
             .is_some_and(|value| value.eq_ignore_ascii_case("require"));
         Ok(Tls {

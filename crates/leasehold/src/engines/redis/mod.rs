@@ -17,7 +17,7 @@ use crate::engine::{
 };
 use crate::error::Error;
 use crate::runtime::Unpoisoned;
-use crate::url::{Scheme, Url, clean_url};
+use crate::url::{Scheme, Url};
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use lock::NAME;
 use lock::events::NodeEventInbox;
@@ -32,16 +32,17 @@ use transport::servers::Servers;
 
 /// Describes the servers that a URL names, without connecting.
 #[cfg(any(test, fuzzing))]
-pub(crate) fn destination(url: &str) -> Result<String, Error> {
+pub(crate) fn destination(url: &Url) -> Result<String, Error> {
     let options = RedisOptions::new();
-    let targets = if Url::parse(url).scheme() == Some(Scheme::RedisCluster) {
-        Cluster::parse_url(url, &options)?
-    } else {
-        vec![Target::parse(url, &options)?]
+    let targets = match url.scheme {
+        Scheme::RedisCluster => Cluster::parse_url(url, &options)?,
+        Scheme::Redlock => redlock::config::Config::parse(url)?.targets,
+        _ => vec![Target::parse(url, &options)?],
     };
 
     let describe = |target: &Target| format!("{:?}/{}", target.address, target.db);
-    Ok(targets.iter().map(describe).collect::<Vec<_>>().join(", "))
+    let places: Vec<String> = targets.iter().map(describe).collect();
+    Ok(format!("{} | {}", places.join(", "), targets[0].describe()))
 }
 
 /// Parses a reply to `CLUSTER SLOTS`, or a redirect, for fuzzing.
@@ -81,18 +82,17 @@ impl RedisEngine {
     /// # Cancel safety
     /// Dropping the future leaves nothing running.
     pub async fn connect(
-        url: &str,
+        url: &Url,
         options: RedisOptions,
         context: Context,
     ) -> Result<Arc<RedisEngine>, Error> {
         let with_name = |error: Error| error.with_engine(NAME);
-        let url = &clean_url(url).map_err(with_name)?;
 
         // The servers pass their events to the locks through this inbox, since the locks are
         // created after them. `|_| false` below means that no event is intercepted on the way.
         let inbox = NodeEventInbox::default();
         let permits_context = context.clone();
-        let (space, servers) = if Url::parse(url).scheme() == Some(Scheme::RedisCluster) {
+        let (space, servers) = if url.scheme == Scheme::RedisCluster {
             let seeds = Cluster::parse_url(url, &options).map_err(with_name)?;
             let space = seeds[0].space.clone();
             let client = inbox.client_context(&space, &context, |_| false);
@@ -100,11 +100,10 @@ impl RedisEngine {
         } else {
             let target = Target::parse(url, &options).map_err(with_name)?;
             let read_only = context.events.is_read_only();
-            let shown_url = Url::parse(url).redacted();
             let target = Target {
                 read_only,
                 may_batch: true,
-                redacted_url: Some(shown_url),
+                url: Some(url.clone()),
                 ..target
             };
 

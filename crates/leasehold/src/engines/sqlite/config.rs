@@ -2,7 +2,7 @@
 
 use crate::error::Error;
 use crate::runtime::system::user_paths;
-use crate::url::{clean_url, from_drive, invalid_option};
+use crate::url::{Url, from_drive};
 use percent_encoding::percent_decode_str;
 use std::env;
 use std::path::{Path, PathBuf};
@@ -22,19 +22,13 @@ pub(super) struct Config {
 impl Config {
     /// Parses `sqlite:PATH`, `sqlite:///abs/path` or `sqlite:` (the default), each with an optional
     /// `?fs=any`.
-    pub(super) fn parse(url: &str) -> Result<Config, Error> {
-        let rest = clean_url(url)?;
-        let rest = rest
-            .strip_prefix("sqlite:")
-            .ok_or_else(|| Error::config("the URL of a lock database must begin with sqlite:"))?;
-
-        let (path, options) = rest.split_once('?').unwrap_or((rest, ""));
-        let path = parse_path(path)?;
+    pub(super) fn parse(url: &Url) -> Result<Config, Error> {
+        let path = parse_path(url)?;
         let creates_dir = default_path().is_ok_and(|default| default == path);
         Ok(Config {
             path,
             creates_dir,
-            any_fs: parse_options(options)?,
+            any_fs: parse_options(url)?,
         })
     }
 }
@@ -54,28 +48,26 @@ pub fn default_path() -> Result<PathBuf, Error> {
     Ok(state.join("leasehold").join("locks.db"))
 }
 
-fn parse_path(text: &str) -> Result<PathBuf, Error> {
-    if text.is_empty() {
+fn parse_path(url: &Url) -> Result<PathBuf, Error> {
+    if url.path.is_empty() && !url.has_slashes {
         return default_path();
     }
-    if text == ":memory:" {
+    if url.path == ":memory:" {
         return Err(Error::config(
             "a lock database must be a file: for locks inside one process, use the URL memory:",
         ));
     }
 
-    let path =
-        user_paths::path_from_bytes(decode(strip_url_slashes(text, user_paths::HAS_DRIVES)?)?);
+    let path = user_paths::path_from_bytes(decode(encoded_path(url, user_paths::HAS_DRIVES)?)?);
     absolute(&path.ok_or_else(|| Error::config("the path of a lock database is not UTF-8"))?)
 }
 
-fn strip_url_slashes(text: &str, has_drives: bool) -> Result<&str, Error> {
-    let after_slashes = text.strip_prefix("//");
-    let path = after_slashes.unwrap_or(text);
+fn encoded_path(url: &Url, has_drives: bool) -> Result<&str, Error> {
+    let path = &url.path;
     if has_drives && let Some(path) = from_drive(path) {
         return Ok(path);
     }
-    if after_slashes.is_some() && !path.starts_with('/') {
+    if url.has_slashes && !path.starts_with('/') {
         return Err(Error::config(
             "a lock database has no host: write sqlite:PATH or sqlite:///abs/path",
         ));
@@ -109,33 +101,36 @@ fn decode(text: &str) -> Result<Vec<u8>, Error> {
     Ok(decoded)
 }
 
-fn parse_options(text: &str) -> Result<bool, Error> {
-    let mut any_fs = false;
-    for option in text.split('&').filter(|option| !option.is_empty()) {
-        match option
-            .to_ascii_lowercase()
-            .split_once('=')
-            .unwrap_or((option, ""))
-        {
-            ("fs", "any") => any_fs = true,
-            ("fs", value) => return Err(invalid_option(text, "fs", value, "any")),
-            (name, _) => {
-                return Err(Error::config(format!(
-                    "the option {name:?} of a sqlite: URL is unknown; the only valid one is fs"
-                )));
-            }
+/// Returns true for `fs=any`.
+fn parse_options(url: &Url) -> Result<bool, Error> {
+    for option in url.options() {
+        if !option.is("fs") {
+            return Err(Error::config(format!(
+                "the option {:?} of a sqlite: URL is unknown; the only valid one is fs",
+                option.name
+            )));
+        }
+        if !option.value().eq_ignore_ascii_case("any") {
+            return Err(url.invalid_option("fs", option.value(), "any"));
         }
     }
-
-    Ok(any_fs)
+    Ok(url.option("fs").is_some())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn parse(url: &str) -> Result<Config, Error> {
+        Config::parse(&Url::parse(url)?)
+    }
+
+    fn encoded(text: &str, has_drives: bool) -> Result<String, Error> {
+        encoded_path(&Url::parse(&format!("sqlite:{text}"))?, has_drives).map(str::to_owned)
+    }
+
     fn path(url: &str) -> PathBuf {
-        Config::parse(url).unwrap().path
+        parse(url).unwrap().path
     }
 
     #[cfg(unix)]
@@ -170,20 +165,20 @@ mod tests {
             "sqlite:/%00",
             "sqlite:/é%é",
         ] {
-            assert!(Config::parse(url).is_err(), "{url}");
+            assert!(parse(url).is_err(), "{url}");
         }
     }
 
     #[test]
     fn unknown_option_error_lists_known_options() {
-        assert!(Config::parse("sqlite:/a?fs=any").unwrap().any_fs);
-        assert!(!Config::parse("sqlite:/a?").unwrap().any_fs);
-        let message = Config::parse("sqlite:/a?mode=ro").unwrap_err().to_string();
+        assert!(parse("sqlite:/a?fs=any").unwrap().any_fs);
+        assert!(!parse("sqlite:/a?").unwrap().any_fs);
+        let message = parse("sqlite:/a?mode=ro").unwrap_err().to_string();
         assert!(
             message.contains("\"mode\"") && message.ends_with("the only valid one is fs"),
             "{message}"
         );
-        assert!(Config::parse("sqlite:/a?fs=nfs").is_err());
+        assert!(parse("sqlite:/a?fs=nfs").is_err());
     }
 
     #[test]
@@ -193,9 +188,8 @@ mod tests {
             "sqlite::memory:",
             "sqlite:/",
             "sqlite:/a/",
-            "postgres:/a",
         ] {
-            assert!(Config::parse(url).is_err(), "{url}");
+            assert!(parse(url).is_err(), "{url}");
         }
     }
 
@@ -209,10 +203,10 @@ mod tests {
             ("////server/share/a.db", "//server/share/a.db"),
             (r"\\server\share\a.db", r"\\server\share\a.db"),
         ] {
-            assert_eq!(strip_url_slashes(text, true).unwrap(), path);
+            assert_eq!(encoded(text, true).unwrap(), path);
         }
-        assert!(strip_url_slashes("//host/a.db", true).is_err());
-        assert_eq!(strip_url_slashes("///C:/a.db", false).unwrap(), "/C:/a.db");
+        assert!(encoded("//host/a.db", true).is_err());
+        assert_eq!(encoded("///C:/a.db", false).unwrap(), "/C:/a.db");
     }
 
     #[cfg(windows)]
@@ -225,6 +219,6 @@ mod tests {
         ] {
             assert_eq!(path(url), Path::new(r"C:\a b\ö.db"));
         }
-        assert!(Config::parse("sqlite:C:/%ff").is_err() && Config::parse(r"sqlite:C:\a\").is_err());
+        assert!(parse("sqlite:C:/%ff").is_err() && parse(r"sqlite:C:\a\").is_err());
     }
 }

@@ -25,6 +25,7 @@ use crate::engine::{
 };
 use crate::error::Error;
 use crate::runtime::Runtime;
+use crate::url::Url;
 use config::Config;
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use std::fmt;
@@ -37,7 +38,7 @@ use worker::{Job, NAME, Worker};
 
 /// Returns the path of a URL, without accessing the file.
 #[cfg(any(test, fuzzing))]
-pub(crate) fn destination(url: &str) -> Result<String, Error> {
+pub(crate) fn destination(url: &Url) -> Result<String, Error> {
     Ok(Config::parse(url)?.path.display().to_string())
 }
 
@@ -56,11 +57,11 @@ impl SqliteEngine {
     /// not usable, [`ErrorKind::Permission`](crate::ErrorKind::Permission) if this user may not use
     /// it, and [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the database is busy or
     /// cannot be opened at present.
-    pub fn open(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
+    pub fn open(url: &Url, context: Context) -> Result<Arc<dyn Engine>, Error> {
         SqliteEngine::start(url, context).map_err(|error| error.with_engine(NAME))
     }
 
-    fn start(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
+    fn start(url: &Url, context: Context) -> Result<Arc<dyn Engine>, Error> {
         if context.events.is_read_only() {
             return Ok(Arc::new(reader::ReadOnlyEngine::open(
                 Config::parse(url)?,

@@ -32,8 +32,8 @@ use crate::engines::record::support::leases::{self, LeaseTracker, StoreTimes};
 use crate::engines::record::support::link::Link;
 use crate::error::Error;
 use crate::runtime::{Runtime, Unpoisoned};
-use crate::url::CredentialSource;
-use crate::url::settings::StoreUrl;
+use crate::url::settings::Settings;
+use crate::url::{CredentialSource, Url};
 use async_trait::async_trait;
 use futures_util::future::{join, join_all, try_join_all};
 use leasehold_core::table::Tokens;
@@ -56,16 +56,8 @@ const NAME: &str = "zookeeper";
 ///
 /// # Cancel safety
 /// Dropping the future leaves nothing behind.
-pub async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
-    connect_as(url, CredentialSource::default(), context).await
-}
-
-/// Like [`connect`], with credentials that replace those of the URL.
-///
-/// # Errors
-/// See [`connect`].
-pub(crate) async fn connect_as(
-    url: &str,
+pub(crate) async fn connect(
+    url: &Url,
     credentials: CredentialSource,
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
@@ -91,29 +83,27 @@ pub(crate) async fn connect_as(
 }
 
 fn parse_url(
-    url: &str,
+    url: &Url,
     credentials: CredentialSource,
     context: &Context,
     claims: Claims,
 ) -> Result<ZookeeperOpener, Error> {
-    let parsed = StoreUrl::parse(url, &["tls", "ca", "cert", "key"])?;
-    ZookeeperOpener::new(&parsed, credentials, context, claims)
+    let settings = Settings::new(url)?;
+    ZookeeperOpener::new(&settings, credentials, context, claims)
 }
 
 /// Returns the servers and the root node of a URL, without connecting.
-#[cfg(any(test, fuzzing))]
-pub(crate) fn destination(url: &str, context: &Context) -> Result<String, Error> {
+#[cfg(all(any(test, fuzzing), feature = "tls"))]
+pub(crate) fn destination(url: &Url, context: &Context) -> Result<String, Error> {
     let opener = parse_url(
         url,
         CredentialSource::default(),
         context,
         Claims::new(context.events.clone(), &context.runtime),
     )?;
-    Ok(format!(
-        "{} {}",
-        crate::engines::record::support::link::Opener::endpoint(&opener),
-        opener.root
-    ))
+    let hosts = opener.servers.hosts.join(", ");
+    let settings = (opener.servers.login, opener.tls.is_some());
+    Ok(format!("{hosts} {} | {settings:?}", opener.root))
 }
 
 /// Parses `bytes` as every kind of message, with and without a length prefix.

@@ -17,7 +17,7 @@ use crate::error::{Error, ErrorCause};
 use crate::net::dial;
 use crate::runtime::{Runtime, Unpoisoned};
 use crate::url::CredentialSource;
-use crate::url::settings::StoreUrl;
+use crate::url::settings::Settings;
 use futures_util::future::select;
 use leasehold_core::Instant;
 use std::io;
@@ -121,9 +121,9 @@ pub(super) fn inbox_path(root: &str, client: u64) -> String {
 
 /// Connects to the first server that responds.
 pub(super) struct ZookeeperOpener {
-    servers: Servers,
+    pub(super) servers: Servers,
     #[cfg(feature = "tls")]
-    tls: Option<Arc<rustls::ClientConfig>>,
+    pub(super) tls: Option<Arc<rustls::ClientConfig>>,
     pub(super) root: String,
     client: u64,
     /// The newest transaction that this client has seen. A server that lacks it is not used.
@@ -138,15 +138,15 @@ pub(super) struct ZookeeperOpener {
 impl ZookeeperOpener {
     /// Validates the URL. Fails with `Config` if it is invalid.
     pub(super) fn new(
-        url: &StoreUrl,
+        settings: &Settings<'_>,
         credentials: CredentialSource,
         context: &Context,
         claims: Claims,
     ) -> Result<ZookeeperOpener, Error> {
-        let servers = Servers::from_url(url, 2181, credentials).ok_or_else(|| {
+        let servers = Servers::from_url(settings.url, 2181, credentials).ok_or_else(|| {
             Error::config("the URL cannot be read: write zookeeper://HOST:PORT,HOST:PORT/PATH or zookeeper://USER:PASSWORD@HOST, and @ : / ? # % of a password as %40 %3A %2F %3F %23 %25")
         })?;
-        url.reject_unknown("tls, ca, cert and key")?;
+        settings.reject_unknown()?;
 
         if servers
             .path
@@ -159,23 +159,18 @@ impl ZookeeperOpener {
             ));
         }
 
-        let encrypted = url.wants_tls(false)?;
+        #[cfg_attr(not(feature = "tls"), expect(unused_variables))]
+        let encrypted = settings.wants_tls(false)?;
         #[cfg(feature = "tls")]
         let tls = if encrypted {
             Some(crate::net::tls::client_config(
-                url.ca_file().into(),
-                url.verify,
-                url.client_cert(),
+                settings.ca_file().into(),
+                settings.verify,
+                settings.client_cert(),
             )?)
         } else {
             None
         };
-        #[cfg(not(feature = "tls"))]
-        if encrypted {
-            return Err(Error::unsupported(
-                "TLS needs the feature tls, which this build lacks",
-            ));
-        }
 
         let root = format!("{}/leasehold", servers.path);
         let last_zxid = Arc::new(AtomicI64::new(0));

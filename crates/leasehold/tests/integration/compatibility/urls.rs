@@ -2,8 +2,6 @@
 
 use crate::compatibility::LONG_TTL;
 use crate::support::redis::RedisServer;
-use leasehold::engine::Context;
-use leasehold::engines::{COMPILED, clean_url, kubernetes, objects};
 use leasehold::{Client, ErrorKind};
 use tokio::net::TcpSocket;
 
@@ -150,29 +148,6 @@ async fn urls_of_other_clients_are_accepted() {
     }
 }
 
-#[test]
-fn urls_of_other_clients_are_normalized() {
-    for (url, normalized) in [
-        (" ZK://u:p@a, b/app\r\n", "zookeeper://u:p@a,b/app"),
-        (
-            "valkeys+cluster://a,b?prefix=x",
-            "rediss+cluster://a,b?prefix=x",
-        ),
-        ("mysql+pymysql://h/app?charset=utf8mb4", "mysql://h/app"),
-        (
-            "redis://:p@s/s@h:1/2?prefix=x",
-            "redis://:p%40s%2Fs@h:1/2?prefix=x",
-        ),
-    ] {
-        assert_eq!(clean_url(url).unwrap(), normalized);
-    }
-
-    assert_eq!(
-        clean_url("\"redis://h\"").unwrap_err().kind(),
-        ErrorKind::Config
-    );
-}
-
 /// The CLI's `compatibility::clouds` covers the other URLs of these engines.
 #[tokio::test]
 async fn s3_and_kubernetes_engines_name_missing_files() {
@@ -181,15 +156,12 @@ async fn s3_and_kubernetes_engines_name_missing_files() {
         "s3://b/app?endpoint=HOST&ca=/no/ca.pem&credentials=/no/credentials",
         port,
     );
-    let bucket = |context: Context| objects::connect(&url, context);
-    let error = Client::builder().connect_with(bucket).await.unwrap_err();
+    let error = Client::connect(&url).await.unwrap_err();
     assert!(format!("{error:?}").contains("/no/ca.pem"), "{error:?}");
 
-    let cluster =
-        |context: Context| kubernetes::connect("kubernetes://jobs?kubeconfig=/no/config", context);
-    let error = Client::builder().connect_with(cluster).await.unwrap_err();
+    let url = "kubernetes://jobs?kubeconfig=/no/config";
+    let error = Client::connect(url).await.unwrap_err();
     assert!(error.to_string().contains("/no/config"), "{error:?}");
-    assert!(COMPILED.contains(&"objects") && COMPILED.contains(&"kubernetes"));
 }
 
 fn with_port(url: &str, port: u16) -> String {

@@ -6,6 +6,7 @@ use leasehold::conformance::{Requester, Store};
 use leasehold::engine::{ClientInfo, Event, Operation, Request};
 use leasehold::engines::sqlite::SqliteEngine;
 use leasehold::runtime::Runtime;
+use leasehold::url::Url;
 use leasehold::{ClaimId, Error, Instant, ResourceName};
 use leasehold_core::{
     ClaimOptions, ClaimReply, Grant, LeaseSpan, LeaseTerms, ReleaseMode, ReleaseReply, ReqNo,
@@ -261,7 +262,10 @@ impl Client {
         };
         let id = runtime.random();
         let open = |context| async move {
-            SqliteEngine::open(&format!("sqlite:{}", path.display()), context)
+            SqliteEngine::open(
+                &Url::parse(&format!("sqlite:{}", path.display())).unwrap(),
+                context,
+            )
         };
         // Opening a file awaits nothing.
         let opened = Requester::open(&runtime, id, info, open)

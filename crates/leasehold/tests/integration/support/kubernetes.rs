@@ -3,7 +3,7 @@
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
-use leasehold::engines::kubernetes;
+use leasehold::engines;
 use leasehold::runtime::Runtime;
 pub use leasehold_testkit::kubernetes::KubeServer;
 use std::sync::{Arc, OnceLock};
@@ -30,7 +30,7 @@ impl Store for Fixture {
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
         Box::pin(async move {
-            kubernetes::connect(&self.server.url(), context)
+            engines::open(&self.server.url(), context)
                 .await
                 .unwrap_or_else(|error| panic!("the server must be reachable: {error:?}"))
         })

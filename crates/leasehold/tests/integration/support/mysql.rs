@@ -3,7 +3,7 @@
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
-use leasehold::engines::mysql;
+use leasehold::engines;
 use leasehold::runtime::Runtime;
 pub use leasehold_testkit::mysql::MysqlServer;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -51,7 +51,7 @@ impl Store for Fixture {
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
         Box::pin(async move {
-            let connected = mysql::connect(
+            let connected = engines::open(
                 &self.server.url(&self.database).replace("root@", "app@"),
                 context,
             )

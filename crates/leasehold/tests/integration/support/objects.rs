@@ -2,7 +2,7 @@
 
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
-use leasehold::engines::objects;
+use leasehold::engines;
 use leasehold::runtime::Runtime;
 pub use leasehold_testkit::minio::MinioServer;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -32,7 +32,7 @@ impl Store for Fixture {
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
         Box::pin(async move {
-            objects::connect(&self.url, context)
+            engines::open(&self.url, context)
                 .await
                 .unwrap_or_else(|error| panic!("the server must be reachable: {error:?}"))
         })

@@ -3,7 +3,7 @@
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
-use leasehold::engines::postgres;
+use leasehold::engines;
 use leasehold::runtime::Runtime;
 pub use leasehold_testkit::postgres::PostgresServer;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -65,7 +65,7 @@ impl Store for Fixture {
                 self.server.url().replace("postgres@", "app@"),
                 self.schema
             );
-            postgres::connect(&url, context)
+            engines::open(&url, context)
                 .await
                 .unwrap_or_else(|error| panic!("the server must be reachable: {error:?}"))
         })

@@ -5,6 +5,7 @@ use leasehold::conformance::Requester;
 use leasehold::engine::{ClientInfo, Engine, Event, Operation, Request};
 use leasehold::engines::redis::{RedisEngine, RedisOptions};
 use leasehold::runtime::Runtime;
+use leasehold::url::Url;
 use leasehold::{ClaimId, Error, Instant, ResourceName, Token};
 use leasehold_core::{
     ClaimOptions, ClaimReply, Grant, LeaseTerms, ReleaseMode, ReleaseReply, RenewReply, ReqNo,
@@ -65,7 +66,7 @@ impl Client {
         };
         let mut opened = None;
         let open = async |context| {
-            let redis = RedisEngine::connect(url, options, context).await?;
+            let redis = RedisEngine::connect(&Url::parse(url).unwrap(), options, context).await?;
             Ok(opened.insert(redis).clone() as Arc<dyn Engine>)
         };
         let (engine, events) = Requester::open(&runtime, id, info, open).await?;

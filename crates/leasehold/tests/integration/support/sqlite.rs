@@ -5,6 +5,7 @@ use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
 use leasehold::engines::sqlite::SqliteEngine;
 use leasehold::runtime::Runtime;
+use leasehold::url::Url;
 use rusqlite::Connection;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -57,7 +58,7 @@ impl Store for Database {
     }
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
-        let engine = SqliteEngine::open(&self.url(), context).unwrap();
+        let engine = SqliteEngine::open(&Url::parse(&self.url()).unwrap(), context).unwrap();
         Box::pin(async { engine })
     }
 

@@ -3,7 +3,7 @@
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
-use leasehold::engines::zookeeper;
+use leasehold::engines;
 use leasehold::runtime::Runtime;
 pub use leasehold_testkit::zookeeper::ZookeeperServer;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -39,7 +39,7 @@ impl Store for Fixture {
                 self.server.url().replace("//", "//app:right@"),
                 self.path
             );
-            zookeeper::connect(&url, context)
+            engines::open(&url, context)
                 .await
                 .unwrap_or_else(|error| panic!("the server must be reachable: {error:?}"))
         })

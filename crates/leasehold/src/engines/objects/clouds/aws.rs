@@ -21,7 +21,7 @@ impl BucketOpener<'_> {
             builder.with_config(key, value)
         });
         let mut builder = builder
-            .with_bucket_name(&self.url.hosts)
+            .with_bucket_name(&self.settings.url.hosts)
             .with_conditional_put(S3ConditionalPut::ETagMatch)
             .with_disable_bulk_delete(true)
             .with_retry(no_retries());
@@ -42,7 +42,10 @@ impl BucketOpener<'_> {
             ));
         }
 
-        let profile = Profile::find(self.url.get("credentials"), self.url.get("profile"));
+        let profile = Profile::find(
+            self.settings.get("credentials"),
+            self.settings.get("profile"),
+        );
         let has = |key| builder.get_config_value(&key).is_some();
         let has_endpoint = has(Key::Endpoint) || has(Key::S3Endpoint);
         // The profile's endpoint is not used: clients with the same URL and without this profile
@@ -53,7 +56,7 @@ impl BucketOpener<'_> {
         });
 
         let has_region = has(Key::Region) || has(Key::DefaultRegion);
-        let region = self.url.get("region").map(str::to_owned);
+        let region = self.settings.get("region").map(str::to_owned);
         if let Some(region) = region {
             builder = builder.with_region(region);
         } else if !has_region && let Some(region) = profile.setting("region") {
@@ -79,9 +82,9 @@ impl BucketOpener<'_> {
 
         let has = |key| builder.get_config_value(&key).is_some();
         let is_explicit = self
-            .url
+            .settings
             .get("credentials")
-            .or(self.url.get("profile"))
+            .or(self.settings.get("profile"))
             .is_some();
         // A profile that the URL names normally wins over the environment. But if it needs a login
         // (such as SSO) and has no key, its error message advises exporting the credentials, so the

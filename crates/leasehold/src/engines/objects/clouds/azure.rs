@@ -22,7 +22,7 @@ impl BucketOpener<'_> {
             });
 
         // `az` uses different variable names than the SDKs.
-        let account = self.url.get("account").map(str::to_owned);
+        let account = self.settings.get("account").map(str::to_owned);
         let overrides = [
             (
                 Key::AccountName,
@@ -42,7 +42,7 @@ impl BucketOpener<'_> {
         let service = location::azure_service(&builder);
 
         let builder = builder
-            .with_container_name(&self.url.hosts)
+            .with_container_name(&self.settings.url.hosts)
             .with_retry(no_retries());
         if builder.get_config_value(&Key::AccountName).is_none() {
             let message =

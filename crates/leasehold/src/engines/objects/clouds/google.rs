@@ -14,7 +14,7 @@ impl BucketOpener<'_> {
     pub(crate) fn open_google(mut self) -> Result<OpenedBucket, Error> {
         use GoogleConfigKey as Key;
 
-        let explicit = self.url.get("credentials");
+        let explicit = self.settings.get("credentials");
         // CI pipelines also use the service account variables for an account's e-mail address. So
         // such a variable applies only if it names a key file, and the URL names no credentials.
         let unprefixed = env_var("SERVICE_ACCOUNT").map(|file| (Key::ServiceAccount, file));
@@ -34,7 +34,7 @@ impl BucketOpener<'_> {
             builder.with_config(key, value)
         });
         let mut builder = builder
-            .with_bucket_name(&self.url.hosts)
+            .with_bucket_name(&self.settings.url.hosts)
             .with_retry(no_retries());
         if let Some(endpoint) = self.endpoint {
             builder = builder.with_base_url(endpoint);

@@ -15,13 +15,13 @@ use super::credentials::{RenewingProvider, SharedProvider};
 use super::issuer::IssuerClient;
 use super::transport::{Transport, to_error};
 use crate::error::Error;
-use crate::url::settings::StoreUrl;
+use crate::url::settings::Settings;
 use object_store::{ObjectStore, RetryConfig};
 use std::sync::Arc;
 
 pub(super) struct BucketOpener<'a> {
     /// Its `hosts` is the bucket's name.
-    pub(super) url: &'a StoreUrl,
+    pub(super) settings: &'a Settings<'a>,
     /// A custom endpoint, or `None` for the cloud's own.
     pub(super) endpoint: Option<&'a str>,
     pub(super) transport: Transport,

@@ -18,6 +18,7 @@ use crate::finding::Finding;
 use crate::finding::text::quoted;
 use crate::net::dial;
 use crate::runtime::Runtime;
+use crate::url::Url;
 use replication::{CommitSettings, WalClient, check_publications, check_standbys};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -30,7 +31,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks the server at `url`. Fails if it is unreachable or rejects the user.
 pub(crate) async fn diagnose(
-    url: &str,
+    url: &Url,
     runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
@@ -188,7 +189,7 @@ impl Server {
     }
 }
 
-async fn examine(url: &str, runtime: &Runtime, read_only: bool) -> Result<Examined, Error> {
+async fn examine(url: &Url, runtime: &Runtime, read_only: bool) -> Result<Examined, Error> {
     let target = Target::parse(url).map_err(|error| error.with_engine(NAME))?;
     let timed_out = dial::no_connection(&target.endpoints(), ErrorKind::TimedOut);
     let reading = connect_and_read(target, runtime, read_only);

@@ -4,8 +4,8 @@ use crate::error::{Error, ErrorKind};
 use crate::net::dial;
 use crate::net::hosts::RetryDelay;
 use crate::runtime::Runtime;
-use crate::url::CredentialSource;
-use crate::url::settings::{self, StoreUrl, decode};
+use crate::url::settings::{self, decode};
+use crate::url::{CredentialSource, Url};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use std::collections::VecDeque;
@@ -55,8 +55,8 @@ impl Login {
 
 impl Servers {
     /// `port` is the default port. Returns `None` if the URL has a different form.
-    pub(crate) fn from_url(url: &StoreUrl, port: u16, source: CredentialSource) -> Option<Servers> {
-        let (user, password) = match url.login() {
+    pub(crate) fn from_url(url: &Url, port: u16, source: CredentialSource) -> Option<Servers> {
+        let (user, password) = match url.user_and_password() {
             Some((name, None)) if source.is_set() => (Some(decode(name)?), None),
             Some((name, password)) => (Some(decode(name)?), Some(decode(password?)?)),
             None => (None, None),
@@ -183,13 +183,9 @@ mod tests {
     #[test]
     fn hosts_get_default_port_and_login_is_decoded() {
         let parse = |url: &str| {
-            Servers::from_url(
-                &StoreUrl::parse(url, &[]).unwrap(),
-                7,
-                CredentialSource::default(),
-            )
+            Servers::from_url(&Url::parse(url).unwrap(), 7, CredentialSource::default())
         };
-        let servers = parse("x://app:a%40b@h1,h2:8,[::1]/some/path/").unwrap();
+        let servers = parse("etcd://app:a%40b@h1,h2:8,[::1]/some/path/").unwrap();
 
         assert_eq!(servers.hosts, ["h1:7", "h2:8", "[::1]:7"]);
         assert_eq!(
@@ -197,7 +193,7 @@ mod tests {
             Some(("app".into(), "a@b".into()))
         );
         assert_eq!(servers.path, "/some/path");
-        assert_eq!(parse("x://").unwrap().hosts, ["localhost:7"]);
-        assert!(parse("x://app@h").is_none() && parse("x://app:hunter2").is_none());
+        assert_eq!(parse("etcd://").unwrap().hosts, ["localhost:7"]);
+        assert!(parse("etcd://app@h").is_none() && parse("etcd://app:hunter2").is_none());
     }
 }

@@ -29,20 +29,20 @@ const MIN_CLOCK_SAMPLE_PERIOD: Duration = Duration::from_millis(300);
 /// # Errors
 /// The server cannot be reached, rejects the credentials, or stops responding.
 pub(crate) async fn diagnose(
-    url: &str,
+    url: &Url,
     runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
-    let result = match Url::parse(url).scheme() {
-        Some(Scheme::RedisSentinel) => topology::check_sentinel(url, runtime, read_only).await,
-        Some(Scheme::RedisCluster) => topology::check_cluster(url, runtime, read_only).await,
+    let result = match url.scheme {
+        Scheme::RedisSentinel => topology::check_sentinel(url, runtime, read_only).await,
+        Scheme::RedisCluster => topology::check_cluster(url, runtime, read_only).await,
         _ => check_standalone(url, runtime, read_only).await,
     };
     result.map_err(|error| error.with_engine(NAME))
 }
 
 async fn check_standalone(
-    url: &str,
+    url: &Url,
     runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
@@ -62,7 +62,7 @@ async fn check_standalone(
 async fn check_server(
     target: Target,
     name: ResourceName,
-    url: &str,
+    url: &Url,
     runtime: &Runtime,
 ) -> Result<Vec<Finding>, Error> {
     let read_only = target.read_only;

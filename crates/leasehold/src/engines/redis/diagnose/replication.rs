@@ -6,7 +6,8 @@ use crate::engines::redis::transport::handshake::check_version;
 use crate::engines::redis::transport::online_replicas::replica_field;
 use crate::finding::Finding;
 use crate::finding::text;
-use crate::url::{Url, with_options};
+use crate::url::settings::format_address;
+use crate::url::{Scheme, Url};
 
 /// How many seconds a replica may be silent. Each replica reports once a second.
 const MAX_LAG_SECS: u64 = 10;
@@ -76,30 +77,16 @@ fn check_role(server: &Server) -> Option<Finding> {
 
 /// Returns the command that checks the same store on another host, without secrets. Database,
 /// prefix and TLS are those of the replica.
-fn doctor_for_primary(url: &str, host: &str, port: &str) -> String {
-    let host = if host.contains(':') {
-        format!("[{host}]")
-    } else {
-        host.to_owned()
-    };
+fn doctor_for_primary(url: &Url, host: &str, port: &str) -> String {
+    let mut primary_url = url
+        .without_secrets()
+        .for_redis_server(&format_address(host, port));
+    // In the other URLs, the path is a socket or the name of a primary.
+    if url.scheme != Scheme::Redis || url.is_redis_socket() {
+        primary_url.path.clear();
+    }
 
-    let bare = text::without_user(url);
-    let bare = Url::parse(&bare);
-    let mut options: Vec<&str> = bare.options().collect();
-    let (scheme, path) = match bare.scheme_name() {
-        scheme @ ("redis" | "rediss") => (scheme, bare.path().to_owned()),
-        // The URL of a socket has its database as an option.
-        _ => {
-            let database = options.extract_if(.., |option| option.starts_with("db="));
-            (
-                "redis",
-                database.map(|option| option.replace("db=", "/")).collect(),
-            )
-        }
-    };
-
-    let primary_url = with_options(&format!("{scheme}://{host}:{port}{path}"), &options);
-    let hint = if text::has_secret(url) {
+    let hint = if url.has_secret() {
         "    # put the user and the password of the current URL before the host"
     } else {
         ""
@@ -346,7 +333,7 @@ mod tests {
 
     #[test]
     fn primary_url_keeps_options_and_hides_password() {
-        let command = |url| doctor_for_primary(url, "10.0.0.1", "6380");
+        let command = |url| doctor_for_primary(&Url::parse(url).unwrap(), "10.0.0.1", "6380");
         assert_eq!(
             command("redis://h"),
             "leasehold doctor --url redis://10.0.0.1:6380"
@@ -366,15 +353,13 @@ mod tests {
 
         let socket = command("redis+unix:///s?db=2&user=u&password=pw77&prefix=x");
         assert!(
-            socket
-                .starts_with("leasehold doctor --url 'redis://10.0.0.1:6380/2?prefix=x'    # put"),
+            socket.starts_with(
+                "leasehold doctor --url 'redis://10.0.0.1:6380?db=2&prefix=x'    # put"
+            ),
             "{socket}"
         );
-        assert!(
-            doctor_for_primary("redis://h", "::1", "1").ends_with("redis://[::1]:1'"),
-            "{}",
-            doctor_for_primary("redis://h", "::1", "1")
-        );
+        let ipv6 = doctor_for_primary(&Url::parse("redis://h").unwrap(), "::1", "1");
+        assert!(ipv6.ends_with("redis://[::1]:1'"), "{ipv6}");
     }
 
     #[test]

@@ -9,6 +9,7 @@ use crate::error::{Error, ErrorCause};
 use crate::finding::text;
 use crate::net::dial;
 use crate::runtime::Runtime;
+use crate::url::Url;
 use leasehold_core::ResourceName;
 use leasehold_wire::{Keys, Reply, Space};
 use redis::Cmd;
@@ -40,7 +41,7 @@ const SETTINGS: [&str; 13] = [
 
 pub(super) struct Server {
     /// The URL from the user; it may hold a password.
-    pub(super) url: String,
+    pub(super) url: Url,
     pub(super) target: Target,
     pub(super) runtime: Runtime,
     connection: Arc<Connection>,
@@ -103,12 +104,12 @@ impl Server {
     pub(super) async fn connect(
         target: Target,
         name: ResourceName,
-        url: &str,
+        url: &Url,
         runtime: &Runtime,
     ) -> Result<Server, Error> {
         let (connection, hello) = open(&target, runtime, Arc::new(|_| {})).await?;
         let mut server = Server {
-            url: url.into(),
+            url: url.clone(),
             user: target.user.clone().unwrap_or_else(|| "default".into()),
             target,
             runtime: runtime.clone(),

@@ -9,11 +9,12 @@ use crate::engines::redis::{NAME, NodeEventInbox};
 use crate::error::Error;
 use crate::finding::Finding;
 use crate::runtime::Runtime;
+use crate::url::Url;
 use std::sync::Arc;
 
 /// Checks that the Sentinels agree on the primary, and then checks the primary.
 pub(super) async fn check_sentinel(
-    url: &str,
+    url: &Url,
     runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
@@ -105,7 +106,7 @@ fn report_denied_replicas(sentinel: &Target) -> Finding {
 
 /// Checks each primary of a Cluster.
 pub(super) async fn check_cluster(
-    url: &str,
+    url: &Url,
     runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {

@@ -1,80 +1,68 @@
 //! Parses a `redlock://` URL: several servers, and their shared options.
 
 use super::NAME;
-use crate::engines::redis::transport::config::{Hosts, RedisOptions, Target};
+use crate::engines::redis::transport::config::{RedisOptions, Target, read_settings};
 use crate::error::Error;
-use crate::url::{Url, clean_url, invalid_option};
+use crate::url::Url;
 use leasehold_core::HoldPolicy;
 use std::time::Duration;
 
 const DEFAULT_MAX_TTL: Duration = Duration::from_secs(300);
 
-pub(super) struct Config {
-    pub(super) targets: Vec<Target>,
-    /// Each server's own `redis://` URL.
-    pub(super) urls: Vec<String>,
+pub(crate) struct Config {
+    pub(crate) targets: Vec<Target>,
     /// The longest allowed lease. A server that has lost its data does not vote for about this
     /// long, so that every lease that it has forgotten expires first.
     pub(super) max_ttl: Duration,
 }
 
-/// Returns the URL of each server that a `redlock://` URL names. They may contain a password.
+/// Returns the `redis://` URL of each server that a `redlock://` URL names.
 ///
 /// # Errors
 /// The URL is invalid.
-pub fn servers(url: &str) -> Result<Vec<String>, Error> {
-    Ok(Config::parse(url)
-        .map_err(|error| error.with_engine(NAME))?
-        .urls)
+pub fn servers(url: &Url) -> Result<Vec<Url>, Error> {
+    Config::parse(url).map_err(|error| error.with_engine(NAME))?;
+
+    let mut shared = url.clone();
+    shared.take_option("max_ttl");
+    let hosts = url.hosts.split(',');
+    Ok(hosts.map(|host| shared.for_redis_server(host)).collect())
 }
 
 impl Config {
-    /// Parses the URL forms that [`super::RedlockEngine::connect`] lists. Errors omit the password.
-    pub(super) fn parse(url: &str) -> Result<Config, Error> {
+    /// Reads the URL forms that [`super::RedlockEngine::connect`] lists. Errors omit the password.
+    pub(crate) fn parse(url: &Url) -> Result<Config, Error> {
         Config::parse_with(url, &RedisOptions::new())
     }
 
-    pub(super) fn parse_with(url: &str, options: &RedisOptions) -> Result<Config, Error> {
-        let url = clean_url(url)?;
-        if Url::parse(&url).waits_for_replicas() {
+    pub(super) fn parse_with(url: &Url, options: &RedisOptions) -> Result<Config, Error> {
+        if url.waits_for_replicas() {
             return Err(Error::config(
                 "redlock locks on independent servers, and cannot wait for replicas: remove the option replicas from the URL",
             ));
         }
 
-        let mut hosts = Hosts::parse(&url, "redlocks")?;
-        let max_ttl = hosts
-            .take_option("max_ttl")?
-            .map_or(Ok(DEFAULT_MAX_TTL), |text| parse_max_ttl(&url, text))?;
+        let settings = read_settings(url)?;
+        let invalid = || settings.invalid("max_ttl", "400ms to 24h, such as 5m");
+        let max_ttl = match settings.get("max_ttl") {
+            Some(text) => parse_max_ttl(text).ok_or_else(invalid)?,
+            None => DEFAULT_MAX_TTL,
+        };
 
-        let urls: Vec<String> = hosts
-            .names
-            .iter()
-            .map(|host| hosts.server_url(host, hosts.path))
-            .collect();
-        let options = &options.with_outer_options(&["max_ttl"]);
-        let targets = urls
-            .iter()
-            .map(|url| Target::parse(url, options))
-            .collect::<Result<Vec<Target>, Error>>()?;
-        check_hosts(&hosts.names, &targets)?;
+        let count = url.hosts.split(',').filter(|host| !host.is_empty()).count();
+        if count < 3 {
+            return Err(Error::config(format!(
+                "redlock needs three or more independent servers, separated by commas, and the URL names {count}; for one server use redis://"
+            )));
+        }
 
-        Ok(Config {
-            targets,
-            urls,
-            max_ttl,
-        })
+        let targets = Target::for_each_host(&settings, None, &url.path, options)?;
+        reject_duplicates(&targets)?;
+        Ok(Config { targets, max_ttl })
     }
 }
 
-fn check_hosts(hosts: &[&str], targets: &[Target]) -> Result<(), Error> {
-    if hosts.len() < 3 || hosts.contains(&"") {
-        return Err(Error::config(format!(
-            "redlock needs three or more independent servers, separated by commas, and the URL names {}; for one server use redis://",
-            hosts.iter().filter(|host| !host.is_empty()).count()
-        )));
-    }
-
+fn reject_duplicates(targets: &[Target]) -> Result<(), Error> {
     let mut addresses: Vec<String> = targets
         .iter()
         .map(|target| format!("{:?}", target.address))
@@ -89,26 +77,20 @@ fn check_hosts(hosts: &[&str], targets: &[Target]) -> Result<(), Error> {
     }
 }
 
-fn parse_max_ttl(url: &str, text: &str) -> Result<Duration, Error> {
-    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let ms = match &text[digits..] {
-        "ms" => Some(1),
-        "s" => Some(1_000),
-        "m" => Some(60_000),
-        "h" => Some(3_600_000),
-        _ => None,
+fn parse_max_ttl(text: &str) -> Option<Duration> {
+    let (count, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
+    let unit_ms = match unit {
+        "ms" => 1,
+        "s" => 1_000,
+        "m" => 60_000,
+        "h" => 3_600_000,
+        _ => return None,
     };
 
-    let millis = text[..digits]
-        .parse::<u64>()
-        .ok()
-        .zip(ms)
-        .and_then(|(count, ms)| count.checked_mul(ms));
-
-    let ttl = millis
-        .map(Duration::from_millis)
-        .filter(|ttl| (HoldPolicy::MIN_TTL..=HoldPolicy::MAX_TTL).contains(ttl));
-    ttl.ok_or_else(|| invalid_option(url, "max_ttl", text, "400ms to 24h, such as 5m"))
+    let ttl = Duration::from_millis(count.parse::<u64>().ok()?.checked_mul(unit_ms)?);
+    (HoldPolicy::MIN_TTL..=HoldPolicy::MAX_TTL)
+        .contains(&ttl)
+        .then_some(ttl)
 }
 
 #[cfg(test)]
@@ -116,8 +98,12 @@ mod tests {
     use super::*;
     use crate::ErrorKind;
 
+    fn parse(url: &str) -> Result<Config, Error> {
+        Config::parse(&Url::parse(url)?)
+    }
+
     fn error_of(url: &str) -> String {
-        let error = Config::parse(url).err().expect("the URL is invalid");
+        let error = parse(url).err().expect("the URL is invalid");
         assert_eq!(error.kind(), ErrorKind::Config);
         error.to_string()
     }
@@ -125,8 +111,7 @@ mod tests {
     #[test]
     fn servers_share_user_database_and_prefix() {
         let config =
-            Config::parse("redlock://me:p%40ss@a,b:7001,[::1]:7002/3?prefix=app%3A&max_ttl=90s")
-                .unwrap();
+            parse("redlock://me:p%40ss@a,b:7001,[::1]:7002/3?prefix=app%3A&max_ttl=90s").unwrap();
         let addresses: Vec<String> = config
             .targets
             .iter()
@@ -147,10 +132,7 @@ mod tests {
                 .all(|target| target.space.prefix() == "app:")
         );
         assert_eq!(config.max_ttl, Duration::from_secs(90));
-        assert_eq!(
-            Config::parse("redlock://a,b,c").unwrap().max_ttl,
-            DEFAULT_MAX_TTL
-        );
+        assert_eq!(parse("redlock://a,b,c").unwrap().max_ttl, DEFAULT_MAX_TTL);
     }
 
     #[test]
@@ -167,7 +149,7 @@ mod tests {
             error_of("redlock://a,b,a:6379"),
             "the URL names a:6379 twice: each server has one vote"
         );
-        assert!(Config::parse("redlock://a,b,c,d").is_ok());
+        assert!(parse("redlock://a,b,c,d").is_ok());
     }
 
     #[test]

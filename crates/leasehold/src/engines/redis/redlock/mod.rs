@@ -5,7 +5,7 @@
 #![doc = include_str!("docs.md")]
 
 mod claim;
-mod config;
+pub(super) mod config;
 #[cfg(feature = "diagnose")]
 pub(crate) mod diagnose;
 mod gate;
@@ -32,7 +32,7 @@ use crate::engine::{
 };
 use crate::error::{Error, ErrorCause, ErrorKind};
 use crate::runtime::{CallerRuntime, Runtime, Unpoisoned};
-use crate::url::CredentialSource;
+use crate::url::{CredentialSource, Url};
 use config::Config;
 use futures_util::future::join_all;
 use gate::Gate;
@@ -111,12 +111,12 @@ impl RedlockEngine {
     /// # Cancel safety
     /// Dropping the future leaves nothing running.
     pub async fn connect(url: &str, context: Context) -> Result<Arc<RedlockEngine>, Error> {
-        RedlockEngine::connect_as(url, CredentialSource::default(), context).await
+        RedlockEngine::connect_as(&Url::parse(url)?, CredentialSource::default(), context).await
     }
 
     /// Like [`RedlockEngine::connect`], with credentials that replace those of the URL.
     pub(crate) async fn connect_as(
-        url: &str,
+        url: &Url,
         credentials: CredentialSource,
         context: Context,
     ) -> Result<Arc<RedlockEngine>, Error> {

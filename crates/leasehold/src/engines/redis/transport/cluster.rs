@@ -7,7 +7,7 @@
 //! Each node has its own connections, so an unhealthy node does not delay locks on the others. A
 //! background task rereads the slots periodically, and whenever `topology_stale` is notified.
 
-use super::config::{Address, Hosts, RedisOptions, Target};
+use super::config::{RedisOptions, Target, read_settings};
 use super::connection::{Connection, DeadlineWatch};
 use super::errors::CommandError;
 use super::handshake;
@@ -18,6 +18,7 @@ use crate::error::{Error, ErrorCause, ErrorKind};
 use crate::net::dial;
 use crate::net::hosts::{HostAttempts, RETRY_DELAYS};
 use crate::runtime::{Runtime, Unpoisoned};
+use crate::url::Url;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use leasehold_core::Instant;
@@ -116,34 +117,21 @@ impl Redirect {
 impl Cluster {
     /// Parses `redis+cluster://[user:password@]host[:port],host[:port],…[?prefix=…]`, or
     /// `rediss+cluster://` for TLS. Errors never contain a password.
-    pub(crate) fn parse_url(url: &str, options: &RedisOptions) -> Result<Vec<Target>, Error> {
-        let hosts = Hosts::parse(url, "rediss+cluster")?;
-        if !matches!(hosts.path, "" | "/" | "/0") {
+    pub(crate) fn parse_url(url: &Url, options: &RedisOptions) -> Result<Vec<Target>, Error> {
+        let settings = read_settings(url)?;
+        if !matches!(&*url.path, "" | "/" | "/0") {
             return Err(Error::config(
                 "a cluster has no databases: remove the path after the hosts",
             ));
         }
-        if hosts.names.contains(&"") {
-            return Err(Error::config(
-                "the URL has an empty host between its commas",
-            ));
-        }
 
-        let target = |host: &&str| {
-            let target = Target::parse(&hosts.server_url(host, ""), options)?;
-            if matches!(target.address, Address::Custom(_)) {
-                return Err(Error::config(
-                    "existing connections only work with a single server, not with a cluster",
-                ));
-            }
-            Ok(Target {
-                space: target.space.on_cluster(),
-                in_cluster: true,
-                ..target
-            })
+        let seeds = Target::for_each_host(&settings, None, "", options)?;
+        let in_cluster = |seed: Target| Target {
+            space: seed.space.on_cluster(),
+            in_cluster: true,
+            ..seed
         };
-
-        hosts.names.iter().map(target).collect()
+        Ok(seeds.into_iter().map(in_cluster).collect())
     }
 
     pub(crate) fn new(seeds: Vec<Target>, client: ClientContext) -> Arc<Cluster> {

@@ -1,19 +1,18 @@
-//! Parses a Redis URL into a server's address, credentials and options.
+//! Reads a server's address, credentials and options from a Redis URL.
 
 use super::sentinel::Sentinels;
 use super::socket::{Connector, Stream};
 use crate::engine::Confirmation;
 use crate::error::Error;
-use crate::net::Verify;
-use crate::url::opt_out::{has_insecure_mark, parse_opt_out, parse_verify_demand};
-use crate::url::{CredentialSource, Scheme, invalid_option, is_same_option, unknown_option};
+use crate::url::opt_out::is_verify_switch;
+use crate::url::settings::{self, Settings, host_and_port};
+use crate::url::{CredentialSource, Scheme, Url};
 use leasehold_wire::Space;
-use percent_encoding::percent_decode_str;
 use std::fmt;
 use std::io;
+use std::net::Ipv6Addr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use url::Url;
 
 /// Options that do not fit into a URL: a key prefix, an existing TLS configuration, or existing
 /// connections.
@@ -30,9 +29,6 @@ pub struct RedisOptions {
     tls: Option<Arc<rustls::ClientConfig>>,
     connector: Option<Connector>,
     credentials: CredentialSource,
-    /// The options that the caller has already taken from the URL, such as Redlock's `max_ttl`. The
-    /// error for an unknown option lists them among the valid ones.
-    outer_options: &'static [&'static str],
 }
 
 impl RedisOptions {
@@ -45,13 +41,6 @@ impl RedisOptions {
         RedisOptions {
             credentials,
             ..RedisOptions::default()
-        }
-    }
-
-    pub(crate) fn with_outer_options(&self, names: &'static [&'static str]) -> RedisOptions {
-        RedisOptions {
-            outer_options: names,
-            ..self.clone()
         }
     }
 
@@ -180,97 +169,103 @@ pub(crate) struct Target {
     /// and the servers of Redlock.
     pub(crate) may_batch: bool,
     pub(crate) read_only: bool,
-    /// The user's URL without its login, for messages. `None` if it names other servers too.
-    pub(crate) redacted_url: Option<String>,
+    /// The user's URL, for messages. `None` if it names other servers too.
+    pub(crate) url: Option<Url>,
 }
 
-const SCHEMES: &str = "redis://, rediss://, redis+unix://, redis+sentinel:// and redis+cluster://";
+const DEFAULT_PORT: u16 = 6379;
+
 const ESCAPE_HINT: &str = "write @, /, ?, # and : of a password as %40, %2F, %3F, %23, %3A";
-const TCP_OPTIONS: &[&str] = &["replicas", "prefix", "db"];
-const TLS_OPTIONS: &[&str] = &["replicas", "prefix", "db", "ca", "cert", "key"];
-const UNIX_OPTIONS: &[&str] = &["replicas", "db", "user", "password", "prefix"];
 
 impl Target {
-    /// Parses `url`. Errors never contain it, since it may have a password.
-    pub(crate) fn parse(url: &str, options: &RedisOptions) -> Result<Target, Error> {
-        // Two parsers read the URL. The library's own never fails, and knows the lists of hosts and
-        // the TLS opt-outs. That of the `url` crate, below, handles a single server.
-        let parts = crate::url::Url::parse(url);
-        if parts.scheme() == Some(Scheme::RedisSentinel) {
+    /// Reads the URL of a single server or of sentinels. Errors never contain a password.
+    pub(crate) fn parse(url: &Url, options: &RedisOptions) -> Result<Target, Error> {
+        if url.scheme == Scheme::RedisSentinel {
             return Sentinels::parse_url(url, options);
         }
-        if Hosts::parse(url, "").is_ok_and(|hosts| hosts.names.len() > 1) {
+        if url.has_slashes && url.hosts.contains(',') {
             return Err(Error::config(
                 "the URL names several servers: write redis+cluster:// for a cluster, redis+sentinel://HOSTS/NAME for sentinels, or redlock:// for independent servers",
             ));
         }
 
-        // Without the slashes, the rest would be parsed as a path, and shown in errors.
-        let has_host = !parts.hosts().is_empty() || parts.login.is_some();
-        if parts.scheme().is_some()
-            && parts.scheme_name() != "redis+unix"
-            && !parts.has_slashes()
-            && has_host
-        {
-            return Err(Error::config(
-                "the URL is missing //: write redis://HOST:PORT",
-            ));
-        }
+        let settings = read_settings(url)?;
+        let database = if url.is_redis_socket() { "" } else { &url.path };
+        let address = parse_address(&settings, &url.hosts, DEFAULT_PORT, options)?;
+        Target::new(&settings, address, database, options)
+    }
 
-        let invalid =
-            |error| Error::config(format!("the URL cannot be read: {error}; {ESCAPE_HINT}"));
-        let url = Url::parse(url).map_err(invalid)?;
-        let known = match url.scheme() {
-            "redis" => TCP_OPTIONS,
-            "rediss" => TLS_OPTIONS,
-            "redis+unix" => UNIX_OPTIONS,
-            other => {
-                return Err(Error::config(format!(
-                    "the URL scheme {other:?} is unknown; valid ones are {SCHEMES}"
-                )));
+    /// Returns a target for each host of a URL. They share the login, the database and the options.
+    pub(crate) fn for_each_host(
+        settings: &Settings<'_>,
+        default_port: Option<u16>,
+        database: &str,
+        options: &RedisOptions,
+    ) -> Result<Vec<Target>, Error> {
+        let target = |host: &str| {
+            if host.is_empty() {
+                return Err(Error::config(
+                    "the URL has an empty host between its commas",
+                ));
             }
+            let port = default_port.unwrap_or(DEFAULT_PORT);
+            let address = parse_address(settings, host, port, options)?;
+            Target::new(settings, address, database, options)
         };
+        settings.url.hosts.split(',').map(target).collect()
+    }
 
-        let is_unix = url.scheme() == "redis+unix";
-        if !is_unix && has_stray_at_sign(&url) {
-            return Err(Error::config(format!(
-                "the URL has an @ after its host: {ESCAPE_HINT}"
-            )));
-        }
-
-        let query = Query::parse(&url, known, options.outer_options)?;
-        let replicas = parse_replicas(&url, &query)?;
-        let db = match query.get("db") {
-            Some(db) => db,
-            None if is_unix => String::new(),
-            None => decode(url.path().trim_matches('/'))?,
+    /// `database` is the part of the URL's path that names it.
+    fn new(
+        settings: &Settings<'_>,
+        address: Address,
+        database: &str,
+        options: &RedisOptions,
+    ) -> Result<Target, Error> {
+        let (user, password) = settings.url.user_and_password().unwrap_or_default();
+        let from_login = |encoded: &str, option: &str| match encoded {
+            "" => Ok(settings.get(option).map(str::to_owned)),
+            _ => decode(encoded).map(Some),
         };
-
-        let (user, password) = parse_credentials(&url, &query)?;
+        let user = from_login(user, "user")?;
+        let password = from_login(password.unwrap_or_default(), "password")?;
         if user.is_some() && password.is_none() && !options.credentials.is_set() {
             return Err(Error::config(
                 "the URL names a user but no password; a password alone is written redis://:PASSWORD@HOST",
             ));
         }
 
-        // An opt-out, such as `skip_verify=true`, relaxes the verification of the TLS certificate.
-        let verify = parts.opt_out().map_or(Verify::All, |(verify, _)| verify);
-        let prefix = query.get("prefix").or_else(|| options.prefix.clone());
-        let space = Space::new(prefix.as_deref().unwrap_or(Space::DEFAULT_PREFIX));
+        let prefix = settings.get("prefix").or(options.prefix.as_deref());
+        let space = Space::new(prefix.unwrap_or(Space::DEFAULT_PREFIX));
 
         Ok(Target {
-            address: parse_address(&url, &Query { verify, ..query }, options)?,
+            address,
             user,
-            password,
+            password: password.map(Secret),
             credentials: options.credentials.clone(),
-            db: parse_database(&url, &db)?,
+            db: parse_database(settings, database)?,
             space: space.map_err(|error| Error::config(error.to_string()))?,
-            replicas,
+            replicas: parse_replicas(settings)?,
             in_cluster: false,
             may_batch: false,
             read_only: false,
-            redacted_url: None,
+            url: None,
         })
+    }
+
+    /// Describes the prefix, the login and the sentinels.
+    #[cfg(any(test, fuzzing))]
+    pub(crate) fn describe(&self) -> String {
+        let password = self.password.as_ref().map(|secret| &secret.0);
+        let settings = (self.space.prefix(), &self.user, password, self.replicas);
+
+        let mut text = format!("{settings:?}");
+        if let Address::Sentinel(sentinels) = &self.address {
+            for sentinel in sentinels.targets() {
+                text += &format!(" {:?} {}", sentinel.address, sentinel.describe());
+            }
+        }
+        text
     }
 
     /// Returns the target with the credentials for a new connection, which the user's provider may
@@ -296,181 +291,138 @@ impl Target {
     }
 }
 
-/// A URL with several hosts, which share user, path and options. Errors never contain it.
-pub(crate) struct Hosts<'a> {
-    /// `redis` or `rediss`.
-    scheme: &'static str,
-    login: Option<&'a str>,
-    pub(crate) names: Vec<&'a str>,
-    pub(crate) path: &'a str,
-    /// Name and encoded value of each option.
-    pub(crate) options: Vec<(&'a str, &'a str)>,
-}
-
-impl<'a> Hosts<'a> {
-    /// Splits a URL. `tls_scheme` is the scheme that selects TLS, such as `rediss+cluster`. Fails
-    /// if an unescaped character seems to split a password in two.
-    pub(crate) fn parse(url: &'a str, tls_scheme: &str) -> Result<Hosts<'a>, Error> {
-        let url = Some(crate::url::Url::parse(url)).filter(|url| url.has_slashes());
-        let url = url.unwrap_or_default();
-        let (hosts, path) = url
-            .address
-            .split_at(url.address.find(['/', '#']).unwrap_or(url.address.len()));
-
-        if url
-            .login
-            .is_some_and(|login| login.contains(['/', '?', '#']))
-            || path.contains('@')
-            || url.query.is_some_and(|query| query.contains('@'))
-        {
-            return Err(Error::config(format!(
-                "the URL has an @ after its hosts: {ESCAPE_HINT}"
-            )));
-        }
-
-        let options = url
-            .options()
-            .map(|option| option.split_once('=').unwrap_or((option, "")));
-        let mut options: Vec<_> = options.collect();
-
-        // The fragment `#insecure` turns certificate verification off. It is cut from the path, or
-        // it would become part of the name of a Sentinel primary. Redlock keeps it, so it ends each
-        // server's URL, and any options after it are ignored.
-        let is_insecure = has_insecure_mark(path) && tls_scheme != "redlocks";
-        let path = match path.split_once('#') {
-            Some((path, _)) if is_insecure => path,
-            _ => path,
-        };
-
-        // `server_url` may not repeat the opt-out as it was written, so pass it on as an option.
-        if url
-            .opt_out()
-            .is_some_and(|(verify, _)| verify == Verify::Nothing)
-        {
-            options.insert(0, ("skip_verify", "true"));
-        }
-
-        Ok(Hosts {
-            scheme: if url.scheme_name() == tls_scheme {
-                "rediss"
-            } else {
-                "redis"
-            },
-            login: url.login,
-            names: hosts.split(',').collect(),
-            path,
-            options,
-        })
-    }
-
-    /// Removes an option and returns its encoded value. Fails if it is given twice.
-    pub(crate) fn take_option(&mut self, name: &str) -> Result<Option<&'a str>, Error> {
-        let mut taken = self.options.extract_if(.., |(known, _)| *known == name);
-        match (taken.next(), taken.next()) {
-            (Some(_), Some(_)) => Err(Error::config(format!("the option {name:?} is given twice"))),
-            (option, _) => Ok(option.map(|(_, value)| value)),
-        }
-    }
-
-    /// Returns one server's URL, with the shared login and the remaining options.
-    pub(crate) fn server_url(&self, host: &str, path: &str) -> String {
-        let options: Vec<String> = self
-            .options
-            .iter()
-            .map(|(name, value)| format!("{name}={value}"))
-            .collect();
-        let separator = if options.is_empty() { "" } else { "?" };
-        let login = self
-            .login
-            .map_or(String::new(), |login| format!("{login}@"));
-
-        format!(
-            "{}://{login}{host}{path}{separator}{}",
-            self.scheme,
-            options.join("&")
-        )
-    }
-}
-
-/// True if a password seems split in two, so that its rest would be shown as a path or an option.
-fn has_stray_at_sign(url: &Url) -> bool {
-    let rest = [Some(url.path()), url.query(), url.fragment()];
-    url.username().is_empty()
-        && url.password().is_none()
-        && rest.into_iter().flatten().any(|part| part.contains('@'))
-}
-
-fn parse_address(url: &Url, query: &Query, options: &RedisOptions) -> Result<Address, Error> {
-    if let Some(connector) = &options.connector {
-        return Ok(Address::Custom(connector.clone()));
-    }
-
-    if url.scheme() == "redis+unix" {
-        let path = decode(url.path())?;
-        if path.len() < 2 || url.host_str().is_some_and(|host| !host.is_empty()) {
-            return Err(Error::config(
-                "redis+unix:// needs an absolute path, as in redis+unix:///run/redis/redis.sock",
-            ));
-        }
-        return Ok(Address::Unix(PathBuf::from(path)));
-    }
-
-    let host = decode(
-        url.host_str()
-            .filter(|host| !host.is_empty())
-            .unwrap_or("localhost"),
-    )?;
-    let host = host
-        .trim_start_matches('[')
-        .trim_end_matches(']')
-        .to_owned();
-    let port = url.port().unwrap_or(6379);
-
-    if url.scheme() == "rediss" {
-        return tls_address(host, port, query, options);
-    }
-    Ok(Address::Tcp(host, port))
-}
-
-#[cfg(feature = "tls")]
-fn tls_address(
-    host: String,
-    port: u16,
-    query: &Query,
-    options: &RedisOptions,
-) -> Result<Address, Error> {
-    let [ca, certificate, key] = ["ca", "cert", "key"].map(|name| query.get(name));
-    if certificate.is_some() != key.is_some() {
+/// Reads the options of any Redis URL.
+///
+/// # Errors
+/// Config, for an unknown option, or if an unescaped character seems to split a password in two.
+pub(crate) fn read_settings(url: &Url) -> Result<Settings<'_>, Error> {
+    // Without the slashes, the rest would be taken for a path, and shown in errors.
+    let has_host = !url.hosts.is_empty() || url.login.is_some();
+    if has_host && !url.has_slashes && !url.is_redis_socket() {
         return Err(Error::config(
-            "a client certificate needs both options, cert and key",
+            "the URL is missing //: write redis://HOST:PORT",
         ));
     }
 
-    let identity = certificate.as_deref().zip(key.as_deref());
-    let config = match &options.tls {
-        Some(config) => config.clone(),
-        None => crate::net::tls::client_config(ca.as_deref().into(), query.verify, identity)?,
+    let splits_password = match &url.login {
+        Some(login) => login.contains(&['/', '?', '#']),
+        None => !url.is_redis_socket() && url.text().contains('@'),
     };
-    Ok(Address::Tls(host, port, config))
+    if splits_password {
+        return Err(Error::config(format!(
+            "the URL has an @ after its host: {ESCAPE_HINT}"
+        )));
+    }
+
+    let settings = Settings::new(url)?;
+    let Some(option) = settings.unknown.first() else {
+        return Ok(settings);
+    };
+
+    let name = settings.name_of(option);
+    if option.is_any(&["ssl", "tls"]) {
+        return Err(Error::config(format!(
+            "the scheme selects TLS: write rediss:// or redis://, without the option {name}"
+        )));
+    }
+    if ["ca", "cert", "key"].contains(&name) {
+        return Err(Error::config(format!(
+            "the option {name} needs TLS, as in rediss://"
+        )));
+    }
+    if url.is_redis_with_tls() && is_verify_switch(name) {
+        return Err(url.invalid_option(name, option.value(), "true or false"));
+    }
+    settings.reject_unknown().map(|()| settings)
 }
 
-#[cfg(not(feature = "tls"))]
-fn tls_address(_: String, _: u16, _: &Query, _: &RedisOptions) -> Result<Address, Error> {
-    Err(Error::unsupported(
-        "rediss:// needs the feature tls, which this build lacks",
-    ))
+fn parse_address(
+    settings: &Settings<'_>,
+    host: &str,
+    default_port: u16,
+    options: &RedisOptions,
+) -> Result<Address, Error> {
+    let url = settings.url;
+    if let Some(connector) = &options.connector {
+        return Ok(Address::Custom(connector.clone()));
+    }
+    if url.is_redis_socket() {
+        return socket_path(url).map(Address::Unix);
+    }
+
+    let invalid = || {
+        Error::config(format!(
+            "the URL has an invalid or empty host or port: {ESCAPE_HINT}"
+        ))
+    };
+    let (name, port) = host_and_port(host).ok_or_else(invalid)?;
+    let name = match name.parse::<Ipv6Addr>() {
+        // Redlock compares the addresses, so each has one spelling.
+        Ok(address) if host.starts_with('[') => address.to_string(),
+        // Beside a login or a port, an empty host is more likely an unset variable.
+        _ if host.is_empty() && url.login.is_none() => "localhost".to_owned(),
+        Err(_) if !name.is_empty() && !host.starts_with('[') => decode(name)?,
+        _ => return Err(invalid()),
+    };
+
+    let port = port.unwrap_or(default_port);
+    if settings.wants_tls(url.is_redis_with_tls())? {
+        #[cfg(feature = "tls")]
+        return Ok(Address::Tls(name, port, tls_config(settings, options)?));
+    }
+    Ok(Address::Tcp(name, port))
 }
 
-fn parse_database(url: &Url, text: &str) -> Result<u32, Error> {
+fn socket_path(url: &Url) -> Result<PathBuf, Error> {
+    let path = decode(&format!("{}{}", url.hosts, url.path))?;
+    if path.len() < 2 || url.has_slashes && !url.hosts.is_empty() {
+        return Err(Error::config(
+            "redis+unix:// needs an absolute path, as in redis+unix:///run/redis/redis.sock",
+        ));
+    }
+
+    // As in any URL, `..` in an absolute path removes the segment before it, even a symbolic link.
+    let mut segments = Vec::new();
+    for segment in path.split('/') {
+        if segment != ".." || !path.starts_with('/') {
+            segments.push(segment);
+        } else if segments.len() > 1 {
+            segments.pop();
+        }
+    }
+    Ok(segments.join("/").into())
+}
+
+#[cfg(feature = "tls")]
+fn tls_config(
+    settings: &Settings<'_>,
+    options: &RedisOptions,
+) -> Result<Arc<rustls::ClientConfig>, Error> {
+    if let Some(config) = &options.tls {
+        return Ok(config.clone());
+    }
+    let roots = settings.ca_file().into();
+    crate::net::tls::client_config(roots, settings.verify, settings.client_cert())
+}
+
+/// The option `db` overrides the database in the path.
+fn parse_database(settings: &Settings<'_>, path: &str) -> Result<u32, Error> {
+    let in_path = decode(path.trim_matches('/'))?;
+    let text = settings.get("db").unwrap_or(&in_path);
     if text.is_empty() {
         return Ok(0);
     }
-    text.parse()
-        .map_err(|_| invalid_option(url.as_str(), "database", text, "a number from 0"))
+
+    let invalid = |_| {
+        settings
+            .url
+            .invalid_option("database", text, "a number from 0")
+    };
+    text.parse().map_err(invalid)
 }
 
-fn parse_replicas(url: &Url, query: &Query) -> Result<Confirmation, Error> {
-    let Some(text) = query.get("replicas") else {
+fn parse_replicas(settings: &Settings<'_>) -> Result<Confirmation, Error> {
+    let Some(text) = settings.get("replicas") else {
         return Ok(Confirmation::None);
     };
 
@@ -481,114 +433,13 @@ fn parse_replicas(url: &Url, query: &Query) -> Result<Confirmation, Error> {
     match value.parse() {
         Ok(0) => Ok(Confirmation::None),
         Ok(count) => Ok(Confirmation::Replicas(count)),
-        Err(_) => Err(invalid_option(
-            url.as_str(),
-            "replicas",
-            &text,
-            "auto, or a number from 0 to 255",
-        )),
+        Err(_) => Err(settings.invalid("replicas", "auto, or a number from 0 to 255")),
     }
-}
-
-fn parse_credentials(url: &Url, query: &Query) -> Result<(Option<String>, Option<Secret>), Error> {
-    let user = if url.username().is_empty() {
-        query.get("user")
-    } else {
-        Some(decode(url.username())?)
-    };
-    let password = match url.password() {
-        Some(password) => Some(decode(password)?),
-        None => query.get("password"),
-    };
-
-    Ok((user, password.map(Secret)))
 }
 
 pub(crate) fn decode(text: &str) -> Result<String, Error> {
-    let text = percent_decode_str(text).decode_utf8();
-    Ok(text
-        .map_err(|_| Error::config("a percent-encoded part of the URL is not UTF-8"))?
-        .into_owned())
-}
-
-/// Maps an option's name, including redis-py's names for TLS files, to the one used here.
-fn canonical_name(key: &str) -> &str {
-    match key {
-        "ssl_ca_certs" => "ca",
-        "ssl_certfile" => "cert",
-        "ssl_keyfile" => "key",
-        _ => {
-            let mut known = TLS_OPTIONS
-                .iter()
-                .chain(UNIX_OPTIONS)
-                .chain(&["ssl", "tls"])
-                .copied();
-            known
-                .find(|known| is_same_option(known, key))
-                .unwrap_or(key)
-        }
-    }
-}
-
-struct Query {
-    pairs: Vec<(String, String)>,
-    verify: Verify,
-}
-
-impl Query {
-    fn parse(url: &Url, known: &[&str], outer: &[&str]) -> Result<Query, Error> {
-        let mut pairs: Vec<(String, String)> = Vec::new();
-        for (key, value) in url.query_pairs() {
-            let is_verify_setting = |value: &str| {
-                let option = format!("{key}={value}");
-                url.scheme() == "rediss"
-                    && parse_opt_out(&option)
-                        .or(parse_verify_demand(&option))
-                        .is_some()
-            };
-            // `Target::parse` reads the settings for certificate verification by itself.
-            if is_verify_setting(&value) {
-                continue;
-            }
-
-            let name = canonical_name(&key);
-            if name == "ssl" || name == "tls" {
-                return Err(Error::config(format!(
-                    "the scheme selects TLS: write rediss:// or redis://, without the option {name}"
-                )));
-            }
-            if TLS_OPTIONS.contains(&name) && !known.contains(&name) && url.scheme() == "redis" {
-                return Err(Error::config(format!(
-                    "the option {name} needs TLS, as in rediss://"
-                )));
-            }
-
-            if !known.contains(&name) {
-                // The name is that of a boolean verification setting, so only its value is wrong.
-                if is_verify_setting("true") && is_verify_setting("false") {
-                    return Err(invalid_option(url.as_str(), name, &value, "true or false"));
-                }
-                return Err(unknown_option(name, &[known, outer].concat().join(", ")));
-            }
-
-            if pairs.iter().any(|(earlier, _)| *earlier == name) {
-                return Err(Error::config(format!("the option {name:?} is given twice")));
-            }
-            pairs.push((name.to_owned(), value.into_owned()));
-        }
-
-        Ok(Query {
-            pairs,
-            verify: Verify::All,
-        })
-    }
-
-    fn get(&self, name: &str) -> Option<String> {
-        self.pairs
-            .iter()
-            .find(|(known, _)| known == name)
-            .map(|(_, value)| value.clone())
-    }
+    settings::decode(text)
+        .ok_or_else(|| Error::config("a percent-encoded part of the URL is not UTF-8"))
 }
 
 #[cfg(test)]
@@ -597,7 +448,7 @@ mod tests {
     use crate::ErrorKind;
 
     fn parse(url: &str) -> Result<Target, Error> {
-        Target::parse(url, &RedisOptions::new())
+        Target::parse(&Url::parse(url)?, &RedisOptions::new())
     }
 
     #[test]
@@ -671,9 +522,7 @@ mod tests {
             ("redis+sentinel://a,b/main?replicas=auto", auto),
             ("redis+unix:///s?password=p&replicas=auto", auto),
         ] {
-            let cleaned = crate::url::clean_url(url).unwrap();
-
-            assert_eq!(parse(&cleaned).unwrap().replicas, replicas, "{url}");
+            assert_eq!(parse(url).unwrap().replicas, replicas, "{url}");
         }
 
         for value in ["", "true", "-1", "256", "auto,prefix=a"] {

@@ -141,7 +141,7 @@ impl CommandError {
             CommandError::Sharded(rejection) => shards::to_error(
                 rejection.as_deref(),
                 &target.space,
-                target.redacted_url.as_deref(),
+                target.url.as_ref(),
             )
             .with_server(&addr),
             // `redis-cli` reads `redis://PASSWORD@HOST` as a password, and other clients as a user.
@@ -359,7 +359,11 @@ mod tests {
             let reply = Reply::error(code, detail);
             CommandError::rejected(reply, "claim")
         };
-        let target = Target::parse("redis://h", &RedisOptions::new()).unwrap();
+        let target = Target::parse(
+            &crate::url::Url::parse("redis://h").unwrap(),
+            &RedisOptions::new(),
+        )
+        .unwrap();
 
         for (code, detail, expected) in [
             (

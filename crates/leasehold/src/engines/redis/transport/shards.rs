@@ -12,7 +12,7 @@
 
 use super::errors::{CommandError, error_text};
 use crate::error::Error;
-use crate::url::{Url, is_same_option, with_options};
+use crate::url::{Url, UrlOption};
 use leasehold_wire::{Reply, Space};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
@@ -59,8 +59,8 @@ pub(super) fn is_cross_slot(code: &str, detail: &str) -> bool {
 }
 
 /// Returns the error for a sharded endpoint. `rejection` is the server's text, if it has rejected a
-/// script; `url` has no password.
-pub(super) fn to_error(rejection: Option<&str>, space: &Space, url: Option<&str>) -> Error {
+/// script.
+pub(super) fn to_error(rejection: Option<&str>, space: &Space, url: Option<&Url>) -> Error {
     let symptom = match rejection {
         Some(text) => format!("rejects scripts with keys on several of them ({text:?})"),
         None => {
@@ -74,12 +74,13 @@ pub(super) fn to_error(rejection: Option<&str>, space: &Space, url: Option<&str>
         ));
     };
 
-    let option = format!("prefix={}", utf8_percent_encode(&prefix, ESCAPED_IN_PREFIX));
+    let encoded = utf8_percent_encode(&prefix, ESCAPED_IN_PREFIX).to_string();
+    let option = UrlOption::new("prefix", &encoded);
     let remedy = match url {
         None => format!("set the option {option} in the URL"),
-        Some(url) => format!("use the URL '{}'", with_prefix(url, &option)),
+        Some(url) => format!("use the URL '{}'", with_prefix(url, option).redacted()),
     };
-    let has_login = url.is_some_and(|url| Url::parse(url).login.is_some());
+    let has_login = url.is_some_and(|url| url.login.is_some());
     let login = if has_login {
         ", with your login in place of the …"
     } else {
@@ -101,16 +102,11 @@ fn with_hash_tag(prefix: &str) -> Option<String> {
     }
 }
 
-fn with_prefix(url: &str, option: &str) -> String {
-    let (url, fragment) = url.split_at(url.find('#').unwrap_or(url.len()));
-    let (base, options) = url.split_once('?').unwrap_or((url, ""));
-    let is_kept = |option: &&str| {
-        !option.is_empty()
-            && !is_same_option("prefix", option.split('=').next().unwrap_or_default())
-    };
-
-    let options: Vec<&str> = options.split('&').filter(is_kept).chain([option]).collect();
-    with_options(base, &options) + fragment
+fn with_prefix(url: &Url, prefix: UrlOption) -> Url {
+    let mut url = url.clone();
+    url.take_option("prefix");
+    url.options.push(prefix);
+    url
 }
 
 #[cfg(test)]
@@ -130,9 +126,10 @@ mod tests {
             ),
             ("redis://u:secret@h#x", "redis://…@h?prefix={leasehold}:#x"),
         ] {
-            let space = Target::parse(url, &RedisOptions::new()).unwrap().space;
+            let url = Url::parse(url).unwrap();
+            let space = Target::parse(&url, &RedisOptions::new()).unwrap().space;
 
-            let message = to_error(None, &space, Some(&Url::parse(url).redacted())).to_string();
+            let message = to_error(None, &space, Some(&url)).to_string();
 
             assert_eq!(message.split('\'').nth(1), Some(expected), "{message}");
         }

@@ -7,6 +7,7 @@ use crate::error::Error;
 use crate::finding::{Finding, Severity, text};
 use crate::runtime::disk::{FileSystem, FreeSpace, Ownership};
 use crate::runtime::system::files;
+use crate::url::Url;
 use std::fs::{self, Metadata};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -21,7 +22,7 @@ const MAX_DB_SIZE: u64 = 1 << 30;
 ///
 /// # Errors
 /// `Permission` or `Config` if the file cannot be inspected.
-pub(super) fn check_all(config: &Config, url: &str) -> Result<Vec<Finding>, Error> {
+pub(super) fn check_all(config: &Config, url: &Url) -> Result<Vec<Finding>, Error> {
     let meta = match fs::metadata(&config.path) {
         Ok(meta) => Some(meta),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
@@ -306,7 +307,7 @@ fn owners(path: &Path) -> Vec<(PathBuf, Ownership)> {
         .collect()
 }
 
-fn check_owner(config: &Config, url: &str, uid: u32) -> Finding {
+fn check_owner(config: &Config, url: &Url, uid: u32) -> Finding {
     let id = "sqlite.owner";
     let parts = owners(&config.path);
     let Some((path, meta)) = parts.iter().find(|(_, meta)| meta.user != uid) else {

@@ -13,6 +13,7 @@ use super::worker::NAME;
 use crate::error::{Error, ErrorCause};
 use crate::finding::Finding;
 use crate::runtime::{Runtime, boot_clock};
+use crate::url::Url;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -24,7 +25,7 @@ const DIAGNOSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// # Errors
 /// `Config` for an invalid URL, `Permission` if the file cannot be inspected, `Unavailable` if its
 /// file system does not respond, `Unsupported` if this host cannot have such locks.
-pub(crate) async fn diagnose(url: &str, runtime: &Runtime) -> Result<Vec<Finding>, Error> {
+pub(crate) async fn diagnose(url: &Url, runtime: &Runtime) -> Result<Vec<Finding>, Error> {
     let config = Config::parse(url).map_err(|error| error.with_engine(NAME))?;
     let path = config.path.display().to_string();
     let url = url.to_owned();

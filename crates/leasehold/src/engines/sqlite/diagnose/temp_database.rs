@@ -24,7 +24,7 @@ const ESCAPED_IN_PATH: &AsciiSet = &NON_ALPHANUMERIC
 /// directory.
 pub(crate) struct TempDatabase {
     directory: PathBuf,
-    url: String,
+    url: Url,
 }
 
 impl TempDatabase {
@@ -32,8 +32,8 @@ impl TempDatabase {
     ///
     /// # Errors
     /// Fails if the directory cannot be created.
-    pub(crate) fn if_absent(url: &str) -> Result<Option<TempDatabase>, Error> {
-        if Url::parse(url).scheme() != Some(Scheme::Sqlite) {
+    pub(crate) fn if_absent(url: &Url) -> Result<Option<TempDatabase>, Error> {
+        if url.scheme != Scheme::Sqlite {
             return Ok(None);
         }
         let config = Config::parse(url)?;
@@ -47,14 +47,13 @@ impl TempDatabase {
 
         let file = directory.join("locks.db");
         let path = percent_encode(file.as_os_str().as_encoded_bytes(), ESCAPED_IN_PATH);
-        let options = if config.any_fs { "?fs=any" } else { "" };
         Ok(Some(TempDatabase {
-            url: format!("sqlite:{path}{options}"),
+            url: url.clone().with_path(path.to_string()),
             directory,
         }))
     }
 
-    pub(crate) fn url(&self) -> &str {
+    pub(crate) fn url(&self) -> &Url {
         &self.url
     }
 }
