@@ -103,6 +103,8 @@ pub mod fence;
 mod finding;
 #[cfg(fuzzing)]
 pub mod fuzzing;
+#[doc(hidden)]
+pub mod internal;
 mod lock;
 mod net;
 pub mod observers;
@@ -117,11 +119,7 @@ mod weak_map;
 
 pub use client::{Client, ClientBuilder};
 pub use engine::{ClaimInfo, ClaimState, ClientInfo, Inspection};
-#[doc(hidden)]
-pub use engine::{ClientUsage, LockUsage, Usage};
 pub use engines::fallback::Fallback;
-#[doc(hidden)]
-pub use error::ErrorCause;
 pub use error::{Error, ErrorKind};
 pub use leasehold_core::{
     ClaimId, Durability, HoldPolicy, Instant, NameError, PermitRequest, PolicyError, Renewal,
@@ -130,11 +128,7 @@ pub use leasehold_core::{
 pub use lock::detached_hold::DetachedHold;
 pub use lock::guard::{Detached, Guard, TransactionCheck};
 pub use lock::kinds::{Election, GuardSet, LeaderChanges, Lock, LockPool, LockSet, Mutex, RwLock};
-#[doc(hidden)]
-pub use lock::notice::{Notice, StoreSnapshot};
 pub use lock::session::Owner;
-#[doc(hidden)]
-pub use net::file::open_text;
 pub use observers::observer::{EventKind, LockEvent, Observer};
 pub use outcome::{Failure, GuardState, LossReason, Released};
 pub use url::Credentials;

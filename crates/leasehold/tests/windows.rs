@@ -9,7 +9,6 @@ mod memory_store;
 mod sqlite_store;
 
 use leasehold::conformance::{Store, Suite};
-use leasehold::url::Url;
 use leasehold::{Client, ErrorKind, for_each_suite};
 
 /// Defines a module for an engine, with one test per suite, each on a fresh store.
@@ -44,7 +43,7 @@ async fn run(suite: Suite, store: &dyn Store) {
 mod redis_store {
     use leasehold::conformance::{Pending, Store};
     use leasehold::engine::{Context, Engine};
-    use leasehold::engines::redis::{RedisEngine, RedisOptions};
+    use leasehold::engines;
     use leasehold::runtime::Runtime;
     use std::sync::Arc;
 
@@ -69,12 +68,8 @@ mod redis_store {
         }
 
         fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
-            let options = RedisOptions::new().prefix(&self.prefix);
-            Box::pin(async move {
-                RedisEngine::connect(&Url::parse(&self.url).unwrap(), options, context)
-                    .await
-                    .unwrap() as Arc<dyn Engine>
-            })
+            let url = format!("{}?prefix={}", self.url, self.prefix);
+            Box::pin(async move { engines::open(&url, context).await.unwrap() })
         }
     }
 }

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const LAYERS: [(&str, &str); 2] = [
     (
         "crates/leasehold/src/",
-        "lib fuzzing destination simulation conformance diagnose blocking client lock driver \
-         observers engines finding fence engine outcome url net error weak_map runtime",
+        "lib fuzzing destination simulation conformance diagnose blocking internal client lock \
+         driver observers engines finding fence engine outcome url net error weak_map runtime",
     ),
     (
         "crates/leasehold-cli/src/",

@@ -11,7 +11,7 @@ use crate::output::stdout::{print, to_json, write_all};
 use crate::output::view::millis;
 use crate::store::client::{block_on, disconnect};
 use crate::store::{Store, warn_of_local_cooldown};
-use leasehold::diagnose::text::quoted;
+use leasehold::internal::text::quoted;
 use leasehold::{Detached, LockPool};
 use serde::Serialize;
 use std::time::Duration;

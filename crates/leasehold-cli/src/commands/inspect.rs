@@ -7,7 +7,7 @@ use crate::output::stderr::{print_message, printable};
 use crate::output::stdout::print_as;
 use crate::output::view::{self, LockView};
 use crate::store::client::{choose_store, request_once};
-use leasehold::diagnose::text::quoted;
+use leasehold::internal::text::quoted;
 use leasehold::url::Scheme;
 use serde::Serialize;
 

@@ -8,7 +8,7 @@ use crate::output::stderr::{print_message, printable};
 use crate::output::stdout::{print, print_as, print_json};
 use crate::store::client::with_client;
 use crate::store::revoke::{FOREIGN_KEY_MESSAGE, revoke, revoked_text};
-use leasehold::diagnose::text::format_duration;
+use leasehold::internal::text::format_duration;
 use leasehold::{ClaimState, Client, Released};
 use serde::Serialize;
 use std::time::Duration;

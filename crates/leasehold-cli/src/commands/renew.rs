@@ -8,7 +8,7 @@ use crate::output::released::NOT_HELD_REASON;
 use crate::output::stdout::print_as;
 use crate::output::view::millis;
 use crate::store::client::with_client;
-use leasehold::diagnose::text::format_duration;
+use leasehold::internal::text::format_duration;
 use leasehold::{ClaimId, Client, Error};
 use serde::Serialize;
 use std::time::Duration;

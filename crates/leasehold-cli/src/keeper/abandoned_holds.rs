@@ -10,7 +10,8 @@ use crate::output::released::cooldown_warning;
 use crate::output::stderr::print_message;
 use crate::store::client::disconnect;
 use crate::store::{Store, notices};
-use leasehold::{Client, Error, ErrorKind, Instant, Notice, Released};
+use leasehold::internal::Notice;
+use leasehold::{Client, Error, ErrorKind, Instant, Released};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 

@@ -21,10 +21,11 @@ use crate::store::client::disconnect;
 use crate::store::notices::MAX_NOTICES;
 use crate::store::outages::OutageReporter;
 use crate::store::unreached::UnreachedWarning;
-use leasehold::runtime::slow_lookup;
+use leasehold::internal::Notice;
+use leasehold::internal::slow_lookup;
 use leasehold::{
     Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, EventKind, Guard, HoldPolicy,
-    Inspection, Instant, LockEvent, Notice, Observer,
+    Inspection, Instant, LockEvent, Observer,
 };
 use std::convert::Infallible;
 use std::error::Error as _;

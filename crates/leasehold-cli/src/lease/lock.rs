@@ -3,7 +3,7 @@
 use crate::args::options::{LockOptions, Permits, Share};
 use crate::output::stderr::print_message;
 use crate::output::view::RW_LOCK_PERMITS;
-use leasehold::diagnose::text::quoted;
+use leasehold::internal::text::quoted;
 use leasehold::{Client, Error, EventKind, Lock, LockEvent, Observer, ResourceName};
 use std::collections::HashSet;
 use std::sync::Mutex;

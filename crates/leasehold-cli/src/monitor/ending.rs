@@ -5,7 +5,8 @@
 
 use super::claims::TrackedClaim;
 use super::snapshot::PollTime;
-use leasehold::{ClaimState, Notice};
+use leasehold::ClaimState;
+use leasehold::internal::Notice;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
 //! Snapshots for tests.
 
 use super::snapshot::{PollTime, Snapshot};
-use leasehold::{ClaimId, ClaimInfo, Inspection, ResourceName, Usage};
+use leasehold::internal::Usage;
+use leasehold::{ClaimId, ClaimInfo, Inspection, ResourceName};
 use std::time::Duration;
 
 /// Returns a snapshot that took no time, at this millisecond.

@@ -6,7 +6,8 @@
 use super::claims::{ClaimRole, EndedClaim, TrackedClaim};
 use super::ending::{ClaimEnd, Ending, PollWindow};
 use super::snapshot::PollTime;
-use leasehold::{ClaimId, ClaimState, Inspection, LockUsage};
+use leasehold::internal::LockUsage;
+use leasehold::{ClaimId, ClaimState, Inspection};
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 

@@ -4,7 +4,8 @@
 //! `ClientReports` per client, and computes rates from the differences between its reports.
 
 use super::lock_tracker::LockTracker;
-use leasehold::{ClientUsage, LockUsage, ResourceName};
+use leasehold::ResourceName;
+use leasehold::internal::{ClientUsage, LockUsage};
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 

@@ -3,7 +3,8 @@
 //! `top` and `serve` poll with this. Each poll starts with a *probe*, a small request that measures
 //! the round trip and detects an outage. The time of the listing then limits how often they poll.
 
-use leasehold::{ClaimInfo, Client, Error, ErrorKind, Inspection, Notice, StoreSnapshot, Usage};
+use leasehold::internal::{Notice, StoreSnapshot, Usage};
+use leasehold::{ClaimInfo, Client, Error, ErrorKind, Inspection};
 use std::pin::pin;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

@@ -9,7 +9,8 @@ use super::ending::{ClaimEnd, Ending, PollWindow};
 use super::lock_tracker::LockTracker;
 use super::reports::ClientReports;
 use super::snapshot::{PollTime, Snapshot};
-use leasehold::{Inspection, ResourceName, Usage};
+use leasehold::internal::Usage;
+use leasehold::{Inspection, ResourceName};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 

@@ -12,7 +12,7 @@ mod system;
 pub use system::*;
 
 use futures_util::FutureExt;
-use leasehold::runtime::Runtime;
+use leasehold::internal::Runtime;
 use std::io;
 use tokio::runtime::Builder;
 use tokio::task::JoinHandle;

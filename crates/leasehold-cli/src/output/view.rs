@@ -1,8 +1,8 @@
 //! Formats holders and waiters as text and JSON.
 
 use crate::output::stderr::printable;
-use leasehold::diagnose::text::format_duration;
 use leasehold::engine::{ClaimInfo, ClaimState, ClientInfo, Inspection};
+use leasehold::internal::text::format_duration;
 use serde::Serialize;
 use std::fmt::Write;
 use std::slice::from_ref;

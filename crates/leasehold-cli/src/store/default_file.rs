@@ -2,7 +2,7 @@
 
 use crate::args::options::StoreOptions;
 use crate::output::stderr::print_message;
-use leasehold::engines::sqlite::default_path;
+use leasehold::internal::default_path;
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;

@@ -18,7 +18,7 @@ use crate::args::options::StoreOptions;
 use crate::os::shell::HOME_VARIABLE;
 use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
-use leasehold::engines::sqlite::default_path;
+use leasehold::internal::default_path;
 use leasehold::url::{Scheme, Url};
 use leasehold::{Client, ClientBuilder, Error, EventKind, Fallback, LockEvent, Observer};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -6,7 +6,8 @@
 use crate::os::{now, spawn_local};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use leasehold::{ClaimId, Client, Guard, Instant, LossReason, Notice};
+use leasehold::internal::Notice;
+use leasehold::{ClaimId, Client, Guard, Instant, LossReason};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::task::JoinHandle;

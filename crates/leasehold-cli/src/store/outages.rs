@@ -2,7 +2,8 @@
 
 use crate::output::stderr::print_message;
 use crate::store::Store;
-use leasehold::{Error, ErrorCause};
+use leasehold::Error;
+use leasehold::internal::ErrorCause;
 use std::error::Error as _;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -2,7 +2,8 @@
 
 use super::notices;
 use futures_util::future::join;
-use leasehold::{ClaimState, Client, Error, Notice};
+use leasehold::internal::Notice;
+use leasehold::{ClaimState, Client, Error};
 
 /// The result of revoking a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use super::Store;
 use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
 use leasehold::Error;
-use leasehold::runtime::slow_lookup;
+use leasehold::internal::slow_lookup;
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::future::pending;

@@ -106,7 +106,7 @@ fn ends_with_stray_semicolon(text: &str, url: &Url) -> bool {
 
 /// Reads the first line, or all lines of a libpq string: a later one may name the database.
 fn read_text(file: &Path) -> Result<String, String> {
-    let mut reader = leasehold::open_text(file, 1).map_err(|error| error.to_string())?;
+    let mut reader = leasehold::internal::open_text(file, 1).map_err(|error| error.to_string())?;
     let mut text = Vec::new();
     reader
         .read_until(b'\n', &mut text)
@@ -118,7 +118,12 @@ fn read_text(file: &Path) -> Result<String, String> {
             .map_err(|error| error.to_string())?;
     }
 
-    String::from_utf8(text).map_err(|_| "it is not UTF-8".to_owned())
+    // A damaged character would select another prefix, or be a wrong password.
+    let text = String::from_utf8_lossy(&text);
+    if text.contains(char::REPLACEMENT_CHARACTER) {
+        return Err("it is not UTF-8 or UTF-16".to_owned());
+    }
+    Ok(text.into_owned())
 }
 
 /// True if the line starts like a libpq string, such as `host=db`. No URL does.
@@ -199,7 +204,7 @@ mod tests {
                 "redis://h/0?prefix=größe"
             );
 
-            std::fs::write(file.path(), &bytes[..bytes.len() - 1]).unwrap();
+            std::fs::write(file.path(), &bytes[..21]).unwrap();
             assert_eq!(
                 read_url(file.path()).unwrap_err(),
                 "it is not UTF-8 or UTF-16"

@@ -201,17 +201,6 @@ impl ClientBuilder {
     where
         F: Future<Output = Result<Arc<dyn Engine>, Error>>,
     {
-        if self.fallback.is_some() {
-            return Err(Error::config(
-                "a fallback needs the URL of the first store: use ClientBuilder::connect",
-            ));
-        }
-        if self.credentials.is_some() {
-            let message =
-                "a credential provider needs the URL of the store: use ClientBuilder::connect";
-            return Err(Error::config(message));
-        }
-
         for (option, text) in [("label", &self.label), ("program name", &self.program)] {
             if let Some(length) = text
                 .as_ref()

@@ -9,8 +9,6 @@ mod fallback;
 mod lifecycle;
 mod location;
 
-#[doc(hidden)]
-pub use crate::finding::text;
 pub use crate::finding::{Finding, Severity};
 
 use crate::client::Client;

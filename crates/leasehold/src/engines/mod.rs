@@ -34,6 +34,7 @@ use std::sync::Arc;
 
 /// The names of the engines in this build, as their capabilities report them. The conformance tests
 /// fail unless each of them runs every suite.
+#[doc(hidden)]
 pub const COMPILED: &[&str] = &[
     "memory",
     #[cfg(feature = "sqlite")]
@@ -64,6 +65,7 @@ pub const COMPILED: &[&str] = &[
 ///
 /// # Cancel safety
 /// Dropping the future leaves nothing behind.
+#[doc(hidden)]
 pub async fn open(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
     open_with_credentials(&Url::parse(url)?, CredentialSource::default(), context).await
 }
@@ -100,12 +102,11 @@ async fn open_scheme(
         Scheme::Sqlite => sqlite::SqliteEngine::open(url, context),
         #[cfg(feature = "redis")]
         Scheme::Redis | Scheme::RedisSentinel | Scheme::RedisCluster => {
-            let options = redis::RedisOptions::with_credentials(credentials);
-            Ok(redis::RedisEngine::connect(url, options, context).await?)
+            Ok(redis::RedisEngine::connect(url, credentials, context).await?)
         }
         #[cfg(feature = "redis")]
         Scheme::Redlock => {
-            Ok(redis::redlock::RedlockEngine::connect_as(url, credentials, context).await?)
+            Ok(redis::redlock::RedlockEngine::connect(url, credentials, context).await?)
         }
         #[cfg(feature = "postgres")]
         Scheme::Postgres => postgres::connect(url, credentials, context).await,
@@ -133,14 +134,15 @@ async fn open_scheme(
 ///
 /// # Cancel safety
 /// Dropping the future leaves nothing behind.
+#[doc(hidden)]
 pub async fn open_with_fallback(
     url: &str,
-    (fallback, timing): (Fallback, Timing),
+    fallback: Fallback,
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
     let options = FallbackOptions {
         database: fallback.database()?,
-        timing,
+        timing: Timing::default(),
         credentials: CredentialSource::default(),
     };
     open_both(&Url::parse(url)?, options, context).await

@@ -5,7 +5,6 @@ use crate::support::cluster::{RedisCluster, SHARDS};
 use crate::support::redis::RedisServer;
 use futures_util::future::join_all;
 use leasehold::engine::ClaimState;
-use leasehold::url::Url;
 use leasehold::{Client, Durability, ErrorKind, Guard};
 use leasehold_testkit::process::free_port;
 use leasehold_wire::slot;
@@ -342,13 +341,9 @@ impl leasehold::conformance::Store for Fixture<'_> {
         &self,
         context: leasehold::engine::Context,
     ) -> leasehold::conformance::Pending<'_, std::sync::Arc<dyn leasehold::engine::Engine>> {
-        use leasehold::engines::redis::{RedisEngine, RedisOptions};
         Box::pin(async move {
-            let options = RedisOptions::new().prefix(&*self.prefix);
-            let engine =
-                RedisEngine::connect(&Url::parse(&self.cluster.url()).unwrap(), options, context)
-                    .await;
-            engine.unwrap() as std::sync::Arc<dyn leasehold::engine::Engine>
+            let url = format!("{}?prefix={}", self.cluster.url(), self.prefix);
+            leasehold::engines::open(&url, context).await.unwrap()
         })
     }
 

@@ -1,7 +1,8 @@
 //! Errors for URLs that do not lead to a store.
 #![cfg(feature = "redis")]
 
-use leasehold::{Client, Error, ErrorCause, ErrorKind};
+use leasehold::internal::ErrorCause;
+use leasehold::{Client, Error, ErrorKind};
 use leasehold_testkit::process::free_port;
 use std::error::Error as _;
 use std::io::{Read, Write};

@@ -4,7 +4,8 @@ use crate::support::databases::Database;
 use crate::support::scenarios::until;
 use futures_util::future::join_all;
 use leasehold::diagnose::{Severity, diagnose};
-use leasehold::{Client, ErrorCause, Guard, GuardState, Lock, TransactionCheck};
+use leasehold::internal::ErrorCause;
+use leasehold::{Client, Guard, GuardState, Lock, TransactionCheck};
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::{Pooler, PostgresServer};
 use leasehold_testkit::sqlx::{

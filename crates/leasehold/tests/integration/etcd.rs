@@ -2,7 +2,8 @@
 #![cfg(feature = "etcd")]
 
 use crate::support::scenarios::{self, TTL, acquire, acquire_short, open_error};
-use leasehold::{Client, Detached, ErrorCause, ErrorKind, GuardState};
+use leasehold::internal::ErrorCause;
+use leasehold::{Client, Detached, ErrorKind, GuardState};
 use leasehold_testkit::clock;
 use leasehold_testkit::etcd::EtcdServer;
 use leasehold_testkit::process::{Process, TempFolder, free_port, wait_until};

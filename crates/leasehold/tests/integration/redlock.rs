@@ -6,8 +6,8 @@ use crate::support::redis_client::{eventually, long_terms, name};
 use crate::support::redlock::{self, Servers};
 use crate::support::stopwatch::Stopwatch;
 use leasehold::conformance::cooldowns;
-use leasehold::engine::{ClientInfo, Context, Engine, EventSender, Operation, Reply, Request};
-use leasehold::engines::redis::redlock::RedlockEngine;
+use leasehold::engine::{ClientInfo, Context, EventSender, Operation, Reply, Request};
+use leasehold::engines;
 use leasehold::runtime::Runtime;
 use leasehold::{ClaimId, Client, Error, ErrorKind, GuardState, Mutex, Released};
 use leasehold_core::{ClaimOptions, PermitRequest, ReqNo};
@@ -586,7 +586,7 @@ async fn permits_are_rejected_with_reason() {
         info,
         EventSender::new(|_| {}),
     );
-    let engine = RedlockEngine::connect(&servers.url(SHORT_MAX_TTL), context)
+    let engine = engines::open(&servers.url(SHORT_MAX_TTL), context)
         .await
         .unwrap();
     let options = ClaimOptions {

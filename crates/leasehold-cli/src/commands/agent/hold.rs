@@ -18,8 +18,9 @@ use crate::output::released::cooldown_warning;
 use crate::output::stderr::print_message;
 use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
+use leasehold::internal::Notice;
 use leasehold::{
-    Client, DetachedHold, Error, Guard, GuardSet, HoldPolicy, Instant, LossReason, Notice, Released,
+    Client, DetachedHold, Error, Guard, GuardSet, HoldPolicy, Instant, LossReason, Released,
 };
 use std::fmt;
 use std::time::Duration;

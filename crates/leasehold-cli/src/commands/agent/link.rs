@@ -9,7 +9,7 @@ use super::requests::AcquireRequest;
 use super::worker::RecentExits;
 use crate::os::spawn_local;
 use crate::store::Store;
-use leasehold::runtime::ClientLookups;
+use leasehold::internal::ClientLookups;
 use leasehold::url::Scheme;
 use leasehold::{Client, Error, ErrorKind, Guard};
 use std::cell::{Cell, OnceCell, RefCell};

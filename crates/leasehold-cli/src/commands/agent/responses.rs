@@ -3,7 +3,8 @@
 use super::requests::AcquireRequest;
 use super::worker::WorkerId;
 use crate::output::view::{LockView, millis};
-use leasehold::{ClaimId, Error, ErrorCause, ErrorKind, Token};
+use leasehold::internal::ErrorCause;
+use leasehold::{ClaimId, Error, ErrorKind, Token};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use crate::output::view::table;
 use crate::stress::sale::SaleReport;
 use crate::stress::stats::{Percentiles, format_duration};
-use leasehold::diagnose::text;
+use leasehold::internal::text;
 use serde::Serialize;
 use std::time::Duration;
 

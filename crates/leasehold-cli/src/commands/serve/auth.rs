@@ -197,7 +197,7 @@ fn read_token(file: &Path) -> Result<String, Fault> {
     let invalid = |msg: &str| Fault::usage(format!("--token-file {}: {msg}", file.display()));
 
     let mut line = String::new();
-    let read = leasehold::open_text(file, MAX_TOKEN_FILE_MIB)
+    let read = leasehold::internal::open_text(file, MAX_TOKEN_FILE_MIB)
         .and_then(|mut text| text.read_line(&mut line));
     read.map_err(|error| invalid(&error.to_string()))?;
 

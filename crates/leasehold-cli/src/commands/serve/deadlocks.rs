@@ -9,7 +9,8 @@
 //! holder prevents. It then follows the remaining waits from holder to holder.
 
 use crate::monitor::{LockTracker, Snapshot, TrackedClaim, Tracker};
-use leasehold::{ClaimInfo, ClaimState, Notice, ResourceName};
+use leasehold::internal::Notice;
+use leasehold::{ClaimInfo, ClaimState, ResourceName};
 use std::collections::HashMap;
 use std::time::Duration;
 

@@ -57,7 +57,7 @@ impl HistoryFile {
         };
 
         let mut json = Vec::new();
-        let result = match leasehold::open_text(path, MAX_FILE_MIB) {
+        let result = match leasehold::internal::open_text(path, MAX_FILE_MIB) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 write_file(path, b"", Some(FILE_MODE))
             }

@@ -18,8 +18,9 @@ use crate::monitor::{
     ClaimEnd, ClaimRole, EndCause, EndedClaim, Ending, PollTime, Progress, Snapshot, Tracker,
 };
 use crate::output::view::{self, millis};
-use leasehold::diagnose::text::format_duration;
-use leasehold::{ClaimInfo, ClaimState, Inspection, Notice, ResourceName};
+use leasehold::internal::Notice;
+use leasehold::internal::text::format_duration;
+use leasehold::{ClaimInfo, ClaimState, Inspection, ResourceName};
 use serde::Serialize;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;

@@ -20,9 +20,8 @@ use crate::output::stderr::print_message;
 use crate::store::notices;
 use crate::store::outages::OutageReporter;
 use futures_util::{StreamExt, stream};
-use leasehold::{
-    ClaimInfo, ClaimState, Client, Error, ErrorKind, Guard, Instant, Notice, Released,
-};
+use leasehold::internal::Notice;
+use leasehold::{ClaimInfo, ClaimState, Client, Error, ErrorKind, Guard, Instant, Released};
 use std::cell::Cell;
 use std::future::ready;
 use std::time::Duration;

@@ -20,7 +20,7 @@ use crate::os::signals::{self, ReceivedSignal, Signals};
 use crate::output::exit::{self, Code};
 use crate::output::stderr::{print_message, printable};
 use crate::output::view::timestamp;
-use leasehold::diagnose::text::format_duration;
+use leasehold::internal::text::format_duration;
 use leasehold::{Instant, Renewal};
 use std::io;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! The usual shell of Unix, for hints.
 
-pub use leasehold::diagnose::text::quoted;
+pub use leasehold::internal::text::quoted;
 
 /// The command that runs a shell line.
 pub const SHELL_PREFIX: &str = "sh -c";

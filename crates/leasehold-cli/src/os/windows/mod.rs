@@ -86,7 +86,7 @@ fn to_wide(text: impl AsRef<OsStr>) -> Vec<u16> {
 
 #[cfg(test)]
 mod tests {
-    use leasehold::runtime::Runtime;
+    use leasehold::internal::Runtime;
 
     #[test]
     fn clock_matches_library_clock() {

@@ -12,7 +12,7 @@ use crate::output::fault::Fault;
 use crate::output::view::millis;
 use crate::store::Store;
 use crate::store::client::disconnect;
-use leasehold::engines::redis::redlock::servers as servers_of;
+use leasehold::internal::redlock_servers;
 use leasehold::{Client, Guard, Instant, Mutex};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, ErrorKind, RedisError, ServerErrorKind, cmd};
@@ -64,7 +64,7 @@ impl SaleLock {
         }
 
         let urls = match protocol {
-            Protocol::Redlock => servers_of(store.url())?,
+            Protocol::Redlock => redlock_servers(store.url())?,
             _ => vec![store.url().clone()],
         };
         let mut connections = Vec::new();

@@ -9,15 +9,12 @@ mod lock;
 pub mod redlock;
 mod transport;
 
-pub use transport::config::RedisOptions;
-pub use transport::socket::Stream;
-
 use crate::engine::{
     Capabilities, Context, Engine, EngineFuture, Inspection, Reach, Reply, Request, Usage,
 };
 use crate::error::Error;
 use crate::runtime::Unpoisoned;
-use crate::url::{Scheme, Url};
+use crate::url::{CredentialSource, Scheme, Url};
 use leasehold_core::{ClaimId, Instant, ResourceName};
 use lock::NAME;
 use lock::events::NodeEventInbox;
@@ -33,11 +30,11 @@ use transport::servers::Servers;
 /// Describes the servers that a URL names, without connecting.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn destination(url: &Url) -> Result<String, Error> {
-    let options = RedisOptions::new();
+    let credentials = CredentialSource::default();
     let targets = match url.scheme {
-        Scheme::RedisCluster => Cluster::parse_url(url, &options)?,
-        Scheme::Redlock => redlock::config::Config::parse(url)?.targets,
-        _ => vec![Target::parse(url, &options)?],
+        Scheme::RedisCluster => Cluster::parse_url(url, &credentials)?,
+        Scheme::Redlock => redlock::config::Config::parse(url, &credentials)?.targets,
+        _ => vec![Target::parse(url, &credentials)?],
     };
 
     let describe = |target: &Target| format!("{:?}/{}", target.address, target.db);
@@ -62,14 +59,12 @@ pub(crate) fn read_any(bytes: &[u8]) {
 }
 
 /// A client of one Redis server, of a Sentinel primary, or of a Cluster.
-pub struct RedisEngine {
+pub(crate) struct RedisEngine {
     locks: Arc<Locks>,
 }
 
 impl RedisEngine {
-    /// Connects to the server at `url`: `redis://[user[:password]@]host[:port][/db][?prefix=…]`,
-    /// `rediss://…` (also `?ca=FILE`, `?cert=FILE&key=FILE`), or
-    /// `redis+unix:///path?db=…&user=…&password=…&prefix=…`.
+    /// Connects to the store at `url`.
     ///
     /// If this is called on a tokio runtime, that runtime's tasks get their own connection.
     ///
@@ -81,9 +76,9 @@ impl RedisEngine {
     ///
     /// # Cancel safety
     /// Dropping the future leaves nothing running.
-    pub async fn connect(
+    pub(crate) async fn connect(
         url: &Url,
-        options: RedisOptions,
+        credentials: CredentialSource,
         context: Context,
     ) -> Result<Arc<RedisEngine>, Error> {
         let with_name = |error: Error| error.with_engine(NAME);
@@ -93,12 +88,12 @@ impl RedisEngine {
         let inbox = NodeEventInbox::default();
         let permits_context = context.clone();
         let (space, servers) = if url.scheme == Scheme::RedisCluster {
-            let seeds = Cluster::parse_url(url, &options).map_err(with_name)?;
+            let seeds = Cluster::parse_url(url, &credentials).map_err(with_name)?;
             let space = seeds[0].space.clone();
             let client = inbox.client_context(&space, &context, |_| false);
             (space, Servers::Cluster(Cluster::new(seeds, client)))
         } else {
-            let target = Target::parse(url, &options).map_err(with_name)?;
+            let target = Target::parse(url, &credentials).map_err(with_name)?;
             let read_only = context.events.is_read_only();
             let target = Target {
                 read_only,
@@ -140,14 +135,6 @@ impl RedisEngine {
             .get()
             .expect("connect sets the permits engine")
             .engine
-    }
-
-    /// Warnings about this server, for example that it may evict locks.
-    pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.locks.warnings.locked().clone();
-        warnings.extend(self.locks.fallback_warning());
-        warnings.extend(self.locks.replica_loss.warnings());
-        warnings
     }
 }
 
@@ -269,7 +256,10 @@ impl Engine for RedisEngine {
     }
 
     fn warnings(&self) -> Vec<String> {
-        RedisEngine::warnings(self)
+        let mut warnings = self.locks.warnings.locked().clone();
+        warnings.extend(self.locks.fallback_warning());
+        warnings.extend(self.locks.replica_loss.warnings());
+        warnings
     }
 
     fn stall_reason(&self, resource: &ResourceName) -> Option<Error> {

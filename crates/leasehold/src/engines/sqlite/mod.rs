@@ -43,7 +43,7 @@ pub(crate) fn destination(url: &Url) -> Result<String, Error> {
 }
 
 /// One client's engine on a lock database.
-pub struct SqliteEngine {
+pub(crate) struct SqliteEngine {
     /// SQLite blocks, so each call is sent to the database's own thread.
     jobs: Sender<Job>,
     path: PathBuf,
@@ -57,7 +57,7 @@ impl SqliteEngine {
     /// not usable, [`ErrorKind::Permission`](crate::ErrorKind::Permission) if this user may not use
     /// it, and [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the database is busy or
     /// cannot be opened at present.
-    pub fn open(url: &Url, context: Context) -> Result<Arc<dyn Engine>, Error> {
+    pub(crate) fn open(url: &Url, context: Context) -> Result<Arc<dyn Engine>, Error> {
         SqliteEngine::start(url, context).map_err(|error| error.with_engine(NAME))
     }
 

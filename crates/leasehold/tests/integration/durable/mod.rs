@@ -129,7 +129,7 @@ async fn frozen_replica_fails_only_durable_locks() {
         error.to_string().contains("0 of 1 replicas had the lock"),
         "{error}"
     );
-    assert!(error.has_cause(leasehold::ErrorCause::TooFewReplicas));
+    assert!(error.has_cause(leasehold::internal::ErrorCause::TooFewReplicas));
 
     let start = Instant::now();
     let durable = lock(&client, "a", Durability::Replicas(1));

@@ -107,12 +107,12 @@ async fn unsafe_eviction_policy_causes_warning() {
     let server =
         RedisServer::start_with(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]);
     let client = Client::open(&server.url()).await;
-    assert!(client.redis.warnings()[0].contains("allkeys-lru"));
+    assert!(client.engine.warnings()[0].contains("allkeys-lru"));
     let server = RedisServer::start();
     assert!(
         Client::open(&server.url())
             .await
-            .redis
+            .engine
             .warnings()
             .is_empty()
     );

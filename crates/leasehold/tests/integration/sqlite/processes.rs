@@ -4,9 +4,8 @@ use crate::support::sqlite::Database;
 use futures_util::FutureExt;
 use leasehold::conformance::{Requester, Store};
 use leasehold::engine::{ClientInfo, Event, Operation, Request};
-use leasehold::engines::sqlite::SqliteEngine;
+use leasehold::engines;
 use leasehold::runtime::Runtime;
-use leasehold::url::Url;
 use leasehold::{ClaimId, Error, Instant, ResourceName};
 use leasehold_core::{
     ClaimOptions, ClaimReply, Grant, LeaseSpan, LeaseTerms, ReleaseMode, ReleaseReply, ReqNo,
@@ -261,12 +260,8 @@ impl Client {
             label: Some(label.into()),
         };
         let id = runtime.random();
-        let open = |context| async move {
-            SqliteEngine::open(
-                &Url::parse(&format!("sqlite:{}", path.display())).unwrap(),
-                context,
-            )
-        };
+        let url = format!("sqlite:{}", path.display());
+        let open = |context| engines::open(&url, context);
         // Opening a file awaits nothing.
         let opened = Requester::open(&runtime, id, info, open)
             .now_or_never()

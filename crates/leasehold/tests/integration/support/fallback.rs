@@ -5,7 +5,7 @@ use leasehold::engine::{Context, Engine};
 use leasehold::engines::memory::MemoryStore;
 use leasehold::engines::open_with_fallback;
 use leasehold::runtime::Runtime;
-use leasehold::{Instant, ResourceName, Timing};
+use leasehold::{Instant, ResourceName};
 use std::sync::Arc;
 
 pub fn open() -> impl Store {
@@ -30,8 +30,7 @@ impl Store for Fixture {
             // The suites use leases of up to several hours.
             let backup = format!("memory:{} database?access_lease_ms=86400000", self.name);
             let primary = format!("memory:{}", self.name);
-            let engine =
-                open_with_fallback(&primary, (backup.into(), Timing::default()), context).await;
+            let engine = open_with_fallback(&primary, backup.into(), context).await;
             engine.unwrap_or_else(|error| panic!("both stores must open: {error}"))
         })
     }

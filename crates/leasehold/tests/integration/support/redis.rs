@@ -3,9 +3,8 @@
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
-use leasehold::engines::redis::{RedisEngine, RedisOptions};
+use leasehold::engines;
 use leasehold::runtime::Runtime;
-use leasehold::url::Url;
 pub use leasehold_testkit::redis::RedisServer;
 use leasehold_wire::{Call, Space};
 use std::collections::HashMap;
@@ -31,14 +30,8 @@ impl Store for Fixture {
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
         Box::pin(async move {
-            let engine = RedisEngine::connect(
-                &Url::parse(&self.server.url()).unwrap(),
-                RedisOptions::new(),
-                context,
-            )
-            .await;
+            let engine = engines::open(&self.server.url(), context).await;
             engine.unwrap_or_else(|error| panic!("the server must be reachable: {error}"))
-                as Arc<dyn Engine>
         })
     }
 

@@ -2,15 +2,14 @@
 
 use futures_util::future::{join, join_all};
 use leasehold::conformance::Requester;
-use leasehold::engine::{ClientInfo, Engine, Event, Operation, Request};
-use leasehold::engines::redis::{RedisEngine, RedisOptions};
+use leasehold::engine::{ClientInfo, Event, Operation, Request};
+use leasehold::engines;
 use leasehold::runtime::Runtime;
-use leasehold::url::Url;
 use leasehold::{ClaimId, Error, Instant, ResourceName, Token};
 use leasehold_core::{
     ClaimOptions, ClaimReply, Grant, LeaseTerms, ReleaseMode, ReleaseReply, RenewReply, ReqNo,
 };
-use std::sync::{Arc, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::oneshot;
@@ -38,7 +37,6 @@ pub fn name(text: &str) -> ResourceName {
 
 pub struct Client {
     pub engine: Requester,
-    pub redis: Arc<RedisEngine>,
     pub runtime: Runtime,
     pub id: u64,
     events: UnboundedReceiver<Event>,
@@ -52,10 +50,6 @@ impl Client {
     }
 
     pub async fn try_open(url: &str) -> Result<Client, Error> {
-        Client::open_with(url, RedisOptions::new()).await
-    }
-
-    pub async fn open_with(url: &str, options: RedisOptions) -> Result<Client, Error> {
         let runtime = Runtime::with_thread("redis").unwrap();
         let id = runtime.random();
         let info = ClientInfo {
@@ -64,16 +58,10 @@ impl Client {
             program: "test".into(),
             label: None,
         };
-        let mut opened = None;
-        let open = async |context| {
-            let redis = RedisEngine::connect(&Url::parse(url).unwrap(), options, context).await?;
-            Ok(opened.insert(redis).clone() as Arc<dyn Engine>)
-        };
+        let open = |context| engines::open(url, context);
         let (engine, events) = Requester::open(&runtime, id, info, open).await?;
-        let redis = opened.expect("the closure has opened the engine");
         Ok(Client {
             engine,
-            redis,
             runtime,
             id,
             events,

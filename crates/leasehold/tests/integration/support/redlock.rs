@@ -5,7 +5,7 @@ use super::redis_client::eventually;
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
-use leasehold::engines::redis::redlock::RedlockEngine;
+use leasehold::engines;
 use leasehold::runtime::Runtime;
 use leasehold_wire::Space;
 use leasehold_wire::quorum::QuorumKeys;
@@ -53,7 +53,7 @@ impl Store for Fixture {
             let channel = Space::new(Space::DEFAULT_PREFIX)
                 .unwrap()
                 .channel(context.client);
-            let engine = RedlockEngine::connect(&self.url, context).await;
+            let engine = engines::open(&self.url, context).await;
             let engine = engine.expect("the servers are reachable");
             // Connecting needs only a majority. A client that lacks the server with the queue would
             // wait on another one at first, and lose its position.
@@ -67,7 +67,7 @@ impl Store for Fixture {
                 self.servers.0.iter().all(is_connected)
             })
             .await;
-            engine as Arc<dyn Engine>
+            engine
         })
     }
 

@@ -3,9 +3,8 @@
 use leasehold::ResourceName;
 use leasehold::conformance::{Pending, Store};
 use leasehold::engine::{Context, Engine};
-use leasehold::engines::sqlite::SqliteEngine;
+use leasehold::engines;
 use leasehold::runtime::Runtime;
-use leasehold::url::Url;
 use rusqlite::Connection;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -58,8 +57,7 @@ impl Store for Database {
     }
 
     fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
-        let engine = SqliteEngine::open(&Url::parse(&self.url()).unwrap(), context).unwrap();
-        Box::pin(async { engine })
+        Box::pin(async { engines::open(&self.url(), context).await.unwrap() })
     }
 
     fn residue<'a>(&'a self, resource: &'a ResourceName) -> Pending<'a, Vec<String>> {

@@ -38,9 +38,9 @@ use crate::output::view::{LockView, millis};
 use crate::store::notices;
 use crate::store::revoke::revoke_holds;
 use futures_util::future::join_all;
+use leasehold::internal::Notice;
 use leasehold::{
     ClaimId, ClaimState, Client, ClientInfo, Error, GuardSet, Inspection, Instant, LossReason,
-    Notice,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

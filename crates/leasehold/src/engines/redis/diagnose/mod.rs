@@ -12,11 +12,11 @@ mod topology;
 pub use permissions::commands;
 
 use super::NAME;
-use crate::engines::redis::transport::config::{RedisOptions, Target};
+use crate::engines::redis::transport::config::Target;
 use crate::error::Error;
 use crate::finding::{Finding, Severity};
 use crate::runtime::Runtime;
-use crate::url::{Scheme, Url};
+use crate::url::{CredentialSource, Scheme, Url};
 use leasehold_core::ResourceName;
 use server::{Server, cmd};
 use std::time::Duration;
@@ -49,7 +49,7 @@ async fn check_standalone(
     check_server(
         Target {
             read_only,
-            ..Target::parse(url, &RedisOptions::new())?
+            ..Target::parse(url, &CredentialSource::default())?
         },
         unique_name(),
         url,

@@ -295,7 +295,7 @@ impl Server {
             Address::Tcp(host, port) => {
                 vec!["-h".into(), host.clone(), "-p".into(), port.to_string()]
             }
-            Address::Custom(_) | Address::Sentinel(_) => Vec::new(),
+            Address::Sentinel(_) => Vec::new(),
         };
 
         let mut line = vec!["redis-cli".to_owned()];

@@ -3,13 +3,13 @@
 use super::{check_server, unique_name};
 use crate::engine::{ClientInfo, Context, EventSender};
 use crate::engines::redis::transport::cluster::Cluster;
-use crate::engines::redis::transport::config::{Address, RedisOptions, Target};
+use crate::engines::redis::transport::config::{Address, Target};
 use crate::engines::redis::transport::connection::DeadlineWatch;
 use crate::engines::redis::{NAME, NodeEventInbox};
 use crate::error::Error;
 use crate::finding::Finding;
 use crate::runtime::Runtime;
-use crate::url::Url;
+use crate::url::{CredentialSource, Url};
 use std::sync::Arc;
 
 /// Checks that the Sentinels agree on the primary, and then checks the primary.
@@ -18,7 +18,7 @@ pub(super) async fn check_sentinel(
     runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
-    let target = Target::parse(url, &RedisOptions::new())?;
+    let target = Target::parse(url, &CredentialSource::default())?;
     let Address::Sentinel(sentinels) = &target.address else {
         return Ok(Vec::new());
     };
@@ -110,7 +110,7 @@ pub(super) async fn check_cluster(
     runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
-    let seeds = Cluster::parse_url(url, &RedisOptions::new())?;
+    let seeds = Cluster::parse_url(url, &CredentialSource::default())?;
     let key_space = seeds[0].space.clone();
     let client = Runtime::unique_id();
     let client_info = ClientInfo::this_process(None);

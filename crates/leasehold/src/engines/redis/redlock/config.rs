@@ -1,9 +1,9 @@
 //! Parses a `redlock://` URL: several servers, and their shared options.
 
 use super::NAME;
-use crate::engines::redis::transport::config::{RedisOptions, Target, read_settings};
+use crate::engines::redis::transport::config::{Target, read_settings};
 use crate::error::Error;
-use crate::url::Url;
+use crate::url::{CredentialSource, Url};
 use leasehold_core::HoldPolicy;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub(crate) struct Config {
 /// # Errors
 /// The URL is invalid.
 pub fn servers(url: &Url) -> Result<Vec<Url>, Error> {
-    Config::parse(url).map_err(|error| error.with_engine(NAME))?;
+    Config::parse(url, &CredentialSource::default()).map_err(|error| error.with_engine(NAME))?;
 
     let mut shared = url.clone();
     shared.take_option("max_ttl");
@@ -30,12 +30,9 @@ pub fn servers(url: &Url) -> Result<Vec<Url>, Error> {
 }
 
 impl Config {
-    /// Reads the URL forms that [`super::RedlockEngine::connect`] lists. Errors omit the password.
-    pub(crate) fn parse(url: &Url) -> Result<Config, Error> {
-        Config::parse_with(url, &RedisOptions::new())
-    }
-
-    pub(super) fn parse_with(url: &Url, options: &RedisOptions) -> Result<Config, Error> {
+    /// Reads `redlock://[user:password@]host[:port],…[/db][?prefix=…&max_ttl=5m]`, or `redlocks://…`
+    /// for TLS. Errors omit the password.
+    pub(crate) fn parse(url: &Url, credentials: &CredentialSource) -> Result<Config, Error> {
         if url.waits_for_replicas() {
             return Err(Error::config(
                 "redlock locks on independent servers, and cannot wait for replicas: remove the option replicas from the URL",
@@ -56,7 +53,7 @@ impl Config {
             )));
         }
 
-        let targets = Target::for_each_host(&settings, None, &url.path, options)?;
+        let targets = Target::for_each_host(&settings, None, &url.path, credentials)?;
         reject_duplicates(&targets)?;
         Ok(Config { targets, max_ttl })
     }
@@ -99,7 +96,7 @@ mod tests {
     use crate::ErrorKind;
 
     fn parse(url: &str) -> Result<Config, Error> {
-        Config::parse(&Url::parse(url)?)
+        Config::parse(&Url::parse(url)?, &CredentialSource::default())
     }
 
     fn error_of(url: &str) -> String {

@@ -8,7 +8,7 @@ use crate::engines::redis::diagnose as single;
 use crate::error::{Error, ErrorKind};
 use crate::finding::Finding;
 use crate::runtime::Runtime;
-use crate::url::Url;
+use crate::url::{CredentialSource, Url};
 use futures_util::future::join_all;
 use leasehold_wire::quorum::{MemberState, Membership};
 use std::time::Duration;
@@ -29,7 +29,9 @@ const SKIPPED_CHECKS: [&str; 7] = [
 
 /// Returns the longest lease that `url` allows; `None` if the URL is invalid.
 pub(crate) fn max_ttl(url: &Url) -> Option<Duration> {
-    Config::parse(url).ok().map(|config| config.max_ttl)
+    Config::parse(url, &CredentialSource::default())
+        .ok()
+        .map(|config| config.max_ttl)
 }
 
 /// Checks the servers that `url` names. Runs on the driver thread. Fails if the URL is invalid.
@@ -38,7 +40,8 @@ pub(crate) async fn diagnose(
     runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
-    let config = Config::parse(url).map_err(|error| error.with_engine(NAME))?;
+    let config = Config::parse(url, &CredentialSource::default())
+        .map_err(|error| error.with_engine(NAME))?;
     let urls = super::servers(url)?;
     let addrs: Vec<String> = config.targets.iter().map(addr_of).collect();
 

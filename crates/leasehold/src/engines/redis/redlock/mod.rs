@@ -23,7 +23,7 @@ use super::NodeEventInbox;
 use super::location;
 use super::lock::locks::Locks;
 use super::lock::registry;
-use super::transport::config::{RedisOptions, Target};
+use super::transport::config::Target;
 use super::transport::node::{IO_TIMEOUT, Node, NodeEvent};
 use super::transport::servers::Servers;
 use crate::engine::{
@@ -53,7 +53,7 @@ const NAME: &str = "redlock";
 const DISCONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A client of several independent Redis servers.
-pub struct RedlockEngine {
+pub(crate) struct RedlockEngine {
     quorum: Arc<Quorum>,
 }
 
@@ -100,9 +100,7 @@ struct QuorumClaim {
 }
 
 impl RedlockEngine {
-    /// Connects to the servers at `url`:
-    /// `redlock://[user:password@]host[:port],host[:port],…[/db][?prefix=…&max_ttl=5m]`, or
-    /// `redlocks://…` for TLS.
+    /// Connects to the servers at `url`.
     ///
     /// # Errors
     /// `Config` or `Permission` for a problem with the URL or one of the servers; `Unavailable` if
@@ -110,18 +108,12 @@ impl RedlockEngine {
     ///
     /// # Cancel safety
     /// Dropping the future leaves nothing running.
-    pub async fn connect(url: &str, context: Context) -> Result<Arc<RedlockEngine>, Error> {
-        RedlockEngine::connect_as(&Url::parse(url)?, CredentialSource::default(), context).await
-    }
-
-    /// Like [`RedlockEngine::connect`], with credentials that replace those of the URL.
-    pub(crate) async fn connect_as(
+    pub(crate) async fn connect(
         url: &Url,
         credentials: CredentialSource,
         context: Context,
     ) -> Result<Arc<RedlockEngine>, Error> {
-        let options = RedisOptions::with_credentials(credentials);
-        let config = Config::parse_with(url, &options).map_err(|error| error.with_engine(NAME))?;
+        let config = Config::parse(url, &credentials).map_err(|error| error.with_engine(NAME))?;
 
         // Dropping the engine stops the background tasks, even if this future is dropped.
         let engine = Arc::new(RedlockEngine {

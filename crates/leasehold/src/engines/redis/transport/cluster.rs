@@ -7,7 +7,7 @@
 //! Each node has its own connections, so an unhealthy node does not delay locks on the others. A
 //! background task rereads the slots periodically, and whenever `topology_stale` is notified.
 
-use super::config::{RedisOptions, Target, read_settings};
+use super::config::{Target, read_settings};
 use super::connection::{Connection, DeadlineWatch};
 use super::errors::CommandError;
 use super::handshake;
@@ -18,7 +18,7 @@ use crate::error::{Error, ErrorCause, ErrorKind};
 use crate::net::dial;
 use crate::net::hosts::{HostAttempts, RETRY_DELAYS};
 use crate::runtime::{Runtime, Unpoisoned};
-use crate::url::Url;
+use crate::url::{CredentialSource, Url};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use leasehold_core::Instant;
@@ -117,7 +117,10 @@ impl Redirect {
 impl Cluster {
     /// Parses `redis+cluster://[user:password@]host[:port],host[:port],…[?prefix=…]`, or
     /// `rediss+cluster://` for TLS. Errors never contain a password.
-    pub(crate) fn parse_url(url: &Url, options: &RedisOptions) -> Result<Vec<Target>, Error> {
+    pub(crate) fn parse_url(
+        url: &Url,
+        credentials: &CredentialSource,
+    ) -> Result<Vec<Target>, Error> {
         let settings = read_settings(url)?;
         if !matches!(&*url.path, "" | "/" | "/0") {
             return Err(Error::config(
@@ -125,7 +128,7 @@ impl Cluster {
             ));
         }
 
-        let seeds = Target::for_each_host(&settings, None, "", options)?;
+        let seeds = Target::for_each_host(&settings, None, "", credentials)?;
         let in_cluster = |seed: Target| Target {
             space: seed.space.on_cluster(),
             in_cluster: true,

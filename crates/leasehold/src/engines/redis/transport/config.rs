@@ -1,7 +1,6 @@
 //! Reads a server's address, credentials and options from a Redis URL.
 
 use super::sentinel::Sentinels;
-use super::socket::{Connector, Stream};
 use crate::engine::Confirmation;
 use crate::error::Error;
 use crate::url::opt_out::is_verify_switch;
@@ -9,84 +8,9 @@ use crate::url::settings::{self, Settings, host_and_port};
 use crate::url::{CredentialSource, Scheme, Url};
 use leasehold_wire::Space;
 use std::fmt;
-use std::io;
 use std::net::Ipv6Addr;
 use std::path::PathBuf;
 use std::sync::Arc;
-
-/// Options that do not fit into a URL: a key prefix, an existing TLS configuration, or existing
-/// connections.
-///
-/// # Examples
-/// ```
-/// use leasehold::engines::redis::RedisOptions;
-/// let options = RedisOptions::new().prefix("billing:");
-/// ```
-#[derive(Clone, Default)]
-pub struct RedisOptions {
-    prefix: Option<String>,
-    #[cfg(feature = "tls")]
-    tls: Option<Arc<rustls::ClientConfig>>,
-    connector: Option<Connector>,
-    credentials: CredentialSource,
-}
-
-impl RedisOptions {
-    /// Creates options that add nothing to the URL.
-    pub fn new() -> RedisOptions {
-        RedisOptions::default()
-    }
-
-    pub(crate) fn with_credentials(credentials: CredentialSource) -> RedisOptions {
-        RedisOptions {
-            credentials,
-            ..RedisOptions::default()
-        }
-    }
-
-    /// Sets the prefix of all keys (default `leasehold:`). A `?prefix=` in the URL takes
-    /// precedence. With an empty prefix, locks use the same keys as other libraries.
-    pub fn prefix(mut self, prefix: impl Into<String>) -> RedisOptions {
-        self.prefix = Some(prefix.into());
-        self
-    }
-
-    /// Uses an existing TLS configuration for `rediss://`, instead of the system's roots and
-    /// `?ca=`.
-    ///
-    /// This configuration alone decides which certificates are trusted. Leasehold adds no check.
-    #[cfg(feature = "tls")]
-    pub fn existing_tls_config(mut self, config: Arc<rustls::ClientConfig>) -> RedisOptions {
-        self.tls = Some(config);
-        self
-    }
-
-    /// Uses your function to connect. Leasehold keeps two connections, plus one for durable locks
-    /// and one for listing. It calls `connect` for each, and again after a disconnect, on that
-    /// connection's runtime. The URL's host and scheme are then only a name.
-    pub fn existing_connections<F, S>(
-        mut self,
-        connect: impl Fn() -> F + Send + Sync + 'static,
-    ) -> RedisOptions
-    where
-        F: Future<Output = io::Result<S>> + Send + 'static,
-        S: Stream + 'static,
-    {
-        self.connector = Some(Arc::new(move || {
-            let stream = connect();
-            Box::pin(async { Ok(Box::new(stream.await?) as Box<dyn Stream>) })
-        }));
-        self
-    }
-}
-
-impl fmt::Debug for RedisOptions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RedisOptions")
-            .field("prefix", &self.prefix)
-            .finish_non_exhaustive()
-    }
-}
 
 /// A password that is never shown.
 #[derive(Clone, PartialEq, Eq)]
@@ -104,8 +28,6 @@ pub(crate) enum Address {
     #[cfg(feature = "tls")]
     Tls(String, u16, Arc<rustls::ClientConfig>),
     Unix(PathBuf),
-    /// A stream from the user's function.
-    Custom(Connector),
     /// The primary that the sentinels currently name.
     Sentinel(Arc<Sentinels>),
 }
@@ -146,7 +68,6 @@ impl fmt::Debug for Address {
             #[cfg(feature = "tls")]
             Address::Tls(host, port, _) => write!(f, "{host}:{port} (tls)"),
             Address::Unix(path) => write!(f, "{}", path.display()),
-            Address::Custom(_) => f.write_str("existing connections"),
             Address::Sentinel(sentinels) => write!(f, "{sentinels:?}"),
         }
     }
@@ -179,9 +100,9 @@ const ESCAPE_HINT: &str = "write @, /, ?, # and : of a password as %40, %2F, %3F
 
 impl Target {
     /// Reads the URL of a single server or of sentinels. Errors never contain a password.
-    pub(crate) fn parse(url: &Url, options: &RedisOptions) -> Result<Target, Error> {
+    pub(crate) fn parse(url: &Url, credentials: &CredentialSource) -> Result<Target, Error> {
         if url.scheme == Scheme::RedisSentinel {
-            return Sentinels::parse_url(url, options);
+            return Sentinels::parse_url(url, credentials);
         }
         if url.has_slashes && url.hosts.contains(',') {
             return Err(Error::config(
@@ -191,8 +112,8 @@ impl Target {
 
         let settings = read_settings(url)?;
         let database = if url.is_redis_socket() { "" } else { &url.path };
-        let address = parse_address(&settings, &url.hosts, DEFAULT_PORT, options)?;
-        Target::new(&settings, address, database, options)
+        let address = parse_address(&settings, &url.hosts, DEFAULT_PORT)?;
+        Target::new(&settings, address, database, credentials)
     }
 
     /// Returns a target for each host of a URL. They share the login, the database and the options.
@@ -200,7 +121,7 @@ impl Target {
         settings: &Settings<'_>,
         default_port: Option<u16>,
         database: &str,
-        options: &RedisOptions,
+        credentials: &CredentialSource,
     ) -> Result<Vec<Target>, Error> {
         let target = |host: &str| {
             if host.is_empty() {
@@ -209,8 +130,8 @@ impl Target {
                 ));
             }
             let port = default_port.unwrap_or(DEFAULT_PORT);
-            let address = parse_address(settings, host, port, options)?;
-            Target::new(settings, address, database, options)
+            let address = parse_address(settings, host, port)?;
+            Target::new(settings, address, database, credentials)
         };
         settings.url.hosts.split(',').map(target).collect()
     }
@@ -220,7 +141,7 @@ impl Target {
         settings: &Settings<'_>,
         address: Address,
         database: &str,
-        options: &RedisOptions,
+        credentials: &CredentialSource,
     ) -> Result<Target, Error> {
         let (user, password) = settings.url.user_and_password().unwrap_or_default();
         let from_login = |encoded: &str, option: &str| match encoded {
@@ -229,20 +150,20 @@ impl Target {
         };
         let user = from_login(user, "user")?;
         let password = from_login(password.unwrap_or_default(), "password")?;
-        if user.is_some() && password.is_none() && !options.credentials.is_set() {
+        if user.is_some() && password.is_none() && !credentials.is_set() {
             return Err(Error::config(
                 "the URL names a user but no password; a password alone is written redis://:PASSWORD@HOST",
             ));
         }
 
-        let prefix = settings.get("prefix").or(options.prefix.as_deref());
-        let space = Space::new(prefix.unwrap_or(Space::DEFAULT_PREFIX));
+        let prefix = settings.get("prefix").unwrap_or(Space::DEFAULT_PREFIX);
+        let space = Space::new(prefix);
 
         Ok(Target {
             address,
             user,
             password: password.map(Secret),
-            credentials: options.credentials.clone(),
+            credentials: credentials.clone(),
             db: parse_database(settings, database)?,
             space: space.map_err(|error| Error::config(error.to_string()))?,
             replicas: parse_replicas(settings)?,
@@ -336,16 +257,8 @@ pub(crate) fn read_settings(url: &Url) -> Result<Settings<'_>, Error> {
     settings.reject_unknown().map(|()| settings)
 }
 
-fn parse_address(
-    settings: &Settings<'_>,
-    host: &str,
-    default_port: u16,
-    options: &RedisOptions,
-) -> Result<Address, Error> {
+fn parse_address(settings: &Settings<'_>, host: &str, default_port: u16) -> Result<Address, Error> {
     let url = settings.url;
-    if let Some(connector) = &options.connector {
-        return Ok(Address::Custom(connector.clone()));
-    }
     if url.is_redis_socket() {
         return socket_path(url).map(Address::Unix);
     }
@@ -368,7 +281,7 @@ fn parse_address(
     let port = port.unwrap_or(default_port);
     if settings.wants_tls(url.is_redis_with_tls())? {
         #[cfg(feature = "tls")]
-        return Ok(Address::Tls(name, port, tls_config(settings, options)?));
+        return Ok(Address::Tls(name, port, tls_config(settings)?));
     }
     Ok(Address::Tcp(name, port))
 }
@@ -394,13 +307,7 @@ fn socket_path(url: &Url) -> Result<PathBuf, Error> {
 }
 
 #[cfg(feature = "tls")]
-fn tls_config(
-    settings: &Settings<'_>,
-    options: &RedisOptions,
-) -> Result<Arc<rustls::ClientConfig>, Error> {
-    if let Some(config) = &options.tls {
-        return Ok(config.clone());
-    }
+fn tls_config(settings: &Settings<'_>) -> Result<Arc<rustls::ClientConfig>, Error> {
     let roots = settings.ca_file().into();
     crate::net::tls::client_config(roots, settings.verify, settings.client_cert())
 }
@@ -448,7 +355,7 @@ mod tests {
     use crate::ErrorKind;
 
     fn parse(url: &str) -> Result<Target, Error> {
-        Target::parse(&Url::parse(url)?, &RedisOptions::new())
+        Target::parse(&Url::parse(url)?, &CredentialSource::default())
     }
 
     #[test]

@@ -91,8 +91,6 @@ struct Shared {
     last_reads: Mutex<(u64, Instant)>,
     closed: CancellationToken,
     watch: Arc<DeadlineWatch>,
-    /// False if only the connection's own task may use the socket.
-    shared_socket: bool,
     /// How late a reply may be before the connection counts as stalled.
     tolerance_us: AtomicU64,
     round_trip: Mutex<MinRoundTrip>,
@@ -119,11 +117,9 @@ impl Connection {
     /// Starts the connection's task on the current runtime.
     ///
     /// Callbacks run on that task, or where the connection is closed. They must not block.
-    /// `shared_socket` is false if no other task may write to the socket.
     pub(crate) fn new(
         socket: Box<dyn Socket>,
         watch: Arc<DeadlineWatch>,
-        shared_socket: bool,
         on_push: OnPush,
     ) -> Arc<Connection> {
         let io = Mutex::new(Some(Io {
@@ -141,7 +137,6 @@ impl Connection {
             round_trip: Mutex::new(MinRoundTrip::new(watch.runtime.now())),
             closed: CancellationToken::new(),
             watch,
-            shared_socket,
             tolerance_us: AtomicU64::new(0),
             garbled: AtomicBool::new(false),
             run_id: OnceLock::new(),
@@ -226,7 +221,7 @@ impl Connection {
         // A lone request is written at once, on this thread. If others are pending, the
         // connection's task is woken instead, and combines the requests into one write. Taking the
         // waker keeps the following requests from waking the task again.
-        let write_now = queue.has_lone_request() && self.0.shared_socket;
+        let write_now = queue.has_lone_request();
         let waker = if write_now {
             queue.waker.clone()
         } else {
@@ -262,10 +257,8 @@ impl Connection {
     /// Writes the buffered requests on the calling thread, for when the runtime of the connection's
     /// task may shut down before that task runs again.
     pub(crate) fn flush(&self) {
-        if self.0.shared_socket {
-            // If the socket is full, the connection's task has been woken and continues.
-            self.try_write_inline(Waker::noop());
-        }
+        // If the socket is full, the connection's task has been woken and continues.
+        self.try_write_inline(Waker::noop());
     }
 
     /// Sends a request and waits for its reply. Dropping the future does not cancel the request.
@@ -665,21 +658,18 @@ mod tests {
     use std::sync::mpsc;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
-    impl Socket for DuplexStream {}
-
     fn get(key: &str) -> [Cmd; 1] {
         let mut get = redis::cmd("GET");
         get.arg(key);
         [get]
     }
 
-    fn open(socket: Box<dyn Socket>, shared_socket: bool) -> (Arc<Connection>, Runtime) {
+    fn open(socket: Box<dyn Socket>) -> (Arc<Connection>, Runtime) {
         let runtime = Runtime::with_thread("connection").unwrap();
         (
             Connection::new(
                 socket,
                 DeadlineWatch::new(runtime.clone()),
-                shared_socket,
                 Arc::new(|_| {}),
             ),
             runtime,
@@ -688,7 +678,7 @@ mod tests {
 
     fn pair() -> (Arc<Connection>, DuplexStream) {
         let (client, server) = duplex(64);
-        (open(Box::new(client), true).0, server)
+        (open(Box::new(client)).0, server)
     }
 
     async fn receive(server: &mut DuplexStream, keys: &[&str]) {
@@ -740,7 +730,7 @@ mod tests {
     #[tokio::test]
     async fn full_send_buffer_rejects_requests() {
         let (client, mut server) = duplex(1 << 20);
-        let (connection, _) = open(Box::new(client), true);
+        let (connection, _) = open(Box::new(client));
         let large = "x".repeat(MAX_UNSENT_BYTES / 4);
         let replies = [0; 8].map(|_| Box::pin(connection.request(&get(&large), Instant::FAR)));
         let [.., last] = replies;
@@ -780,8 +770,8 @@ mod tests {
     #[tokio::test]
     async fn overdue_unsent_request_is_never_sent() {
         let (client, mut server) = duplex(1024);
-        // Only the connection's task writes, and it does not run before the first await.
-        let (connection, runtime) = open(Box::new(client), false);
+        // Nothing is written before the connection's task has run, which needs an await.
+        let (connection, runtime) = open(Box::new(client));
         let deadline = runtime.now() + Duration::from_millis(20);
         let reply = connection.request(&get("a"), deadline);
         while runtime.now() < deadline {
@@ -816,8 +806,7 @@ mod tests {
         let (sender, messages) = mpsc::channel();
         let runtime = Runtime::with_thread("connection").unwrap();
         let on_push = Arc::new(move |push: PushInfo| sender.send(push.data).unwrap());
-        let connection =
-            Connection::new(Box::new(client), DeadlineWatch::new(runtime), true, on_push);
+        let connection = Connection::new(Box::new(client), DeadlineWatch::new(runtime), on_push);
         let reply = connection.request(&get("a"), Instant::FAR);
         let text = b">3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\nm\r\n>3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n";
         server.write_all(text).await.unwrap();
@@ -833,7 +822,7 @@ mod tests {
             .await
             .unwrap();
         let (mut server, _) = listener.accept().await.unwrap();
-        close(&open(Box::new(client), true).0);
+        close(&open(Box::new(client)).0);
         server.read(&mut [0]).await
     }
 
@@ -858,10 +847,7 @@ mod tests {
     async fn other_thread_can_close_while_runtime_is_blocked() {
         let (client, mut server) = std::os::unix::net::UnixStream::pair().unwrap();
         client.set_nonblocking(true).unwrap();
-        let (connection, _) = open(
-            Box::new(tokio::net::UnixStream::from_std(client).unwrap()),
-            true,
-        );
+        let (connection, _) = open(Box::new(tokio::net::UnixStream::from_std(client).unwrap()));
         let (sender, outcome) = mpsc::channel();
         let on_reply = Box::new(move |reply| sender.send(reply).unwrap());
         assert!(connection.send(&get("a"), Instant::FAR, on_reply).is_ok());

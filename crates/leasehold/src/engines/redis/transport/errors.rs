@@ -350,8 +350,8 @@ pub(crate) fn to_reply(value: Value) -> Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engines::redis::transport::config::RedisOptions;
     use crate::error::ErrorKind;
+    use crate::url::CredentialSource;
 
     #[test]
     fn unknown_reply_is_permanent_only_while_connecting() {
@@ -361,7 +361,7 @@ mod tests {
         };
         let target = Target::parse(
             &crate::url::Url::parse("redis://h").unwrap(),
-            &RedisOptions::new(),
+            &CredentialSource::default(),
         )
         .unwrap();
 

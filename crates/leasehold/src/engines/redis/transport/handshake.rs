@@ -4,7 +4,7 @@
 //! so on connecting keeps fencing tokens increasing after the server has lost data. The
 //! subscription is to this client's own channel, on which it is notified of grants.
 
-use super::config::{Address, Target};
+use super::config::Target;
 use super::connection::{Connection, DeadlineWatch, OnPush};
 use super::errors::CommandError;
 use super::fallback_clients::FallbackClients;
@@ -172,12 +172,9 @@ async fn connect(
     let opened = socket::open(target, address).await;
     let socket = opened.map_err(|error| connect_error(error).while_connecting(target))?;
 
-    // A user-provided stream must not be used outside its own task.
-    let shared_socket = !matches!(target.address, Address::Custom(_));
     Ok(Connection::new(
         socket,
         Arc::clone(watch),
-        shared_socket,
         Arc::clone(on_push),
     ))
 }

@@ -112,7 +112,8 @@ fn with_prefix(url: &Url, prefix: UrlOption) -> Url {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engines::redis::transport::config::{RedisOptions, Target};
+    use crate::engines::redis::transport::config::Target;
+    use crate::url::CredentialSource;
 
     #[test]
     fn suggested_url_changes_only_the_prefix() {
@@ -127,7 +128,9 @@ mod tests {
             ("redis://u:secret@h#x", "redis://…@h?prefix={leasehold}:#x"),
         ] {
             let url = Url::parse(url).unwrap();
-            let space = Target::parse(&url, &RedisOptions::new()).unwrap().space;
+            let space = Target::parse(&url, &CredentialSource::default())
+                .unwrap()
+                .space;
 
             let message = to_error(None, &space, Some(&url)).to_string();
 

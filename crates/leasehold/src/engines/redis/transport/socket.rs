@@ -6,18 +6,11 @@ use crate::runtime::Runtime;
 use crate::runtime::system::{LocalStream, connect_local};
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
-use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-/// A bidirectional byte stream.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
-
 /// The socket of a [`Connection`](super::connection::Connection).
-pub(crate) trait Socket: Stream {
+pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {
     /// Makes the OS discard undelivered data on close, instead of continuing to send it.
     fn discard_on_close(&self) {}
 }
@@ -31,11 +24,8 @@ impl Socket for TcpStream {
 
 impl Socket for LocalStream {}
 
-impl Socket for Box<dyn Stream> {}
-
-type ConnectFuture = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + Send>>;
-
-pub(crate) type Connector = Arc<dyn Fn() -> ConnectFuture + Send + Sync>;
+#[cfg(any(test, feature = "_simulation"))]
+impl Socket for tokio::io::DuplexStream {}
 
 /// Resolves the target's host. Returns a single `None` if the target has no host.
 pub(crate) async fn resolve(
@@ -62,8 +52,7 @@ pub(crate) async fn resolve(
 pub(crate) async fn open(target: &Target, addr: Option<SocketAddr>) -> io::Result<Box<dyn Socket>> {
     #[cfg(feature = "_simulation")]
     if let Some((simulator, host)) = crate::runtime::hooks::current().zip(target.address.host()) {
-        let stream: Box<dyn Stream> = Box::new(simulator.connect(host).await?);
-        return Ok(Box::new(stream));
+        return Ok(Box::new(simulator.connect(host).await?));
     }
 
     let tcp = async || dial::connect(addr.ok_or(io::ErrorKind::AddrNotAvailable)?).await;
@@ -74,7 +63,6 @@ pub(crate) async fn open(target: &Target, addr: Option<SocketAddr>) -> io::Resul
             super::tls::handshake(host, config.clone(), tcp().await?).await
         }
         Address::Unix(path) => Ok(Box::new(connect_local(path).await?)),
-        Address::Custom(connect) => Ok(Box::new(connect().await?)),
         // The node resolves this through the sentinels first.
         Address::Sentinel(_) => Err(io::ErrorKind::AddrNotAvailable.into()),
     }

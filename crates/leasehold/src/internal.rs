@@ -1,0 +1,13 @@
+//! What the CLI uses beyond the stable API. It may change in any release.
+
+pub use crate::engine::{ClientUsage, LockUsage, Usage};
+#[cfg(feature = "redis")]
+pub use crate::engines::redis::redlock::servers as redlock_servers;
+#[cfg(feature = "sqlite")]
+pub use crate::engines::sqlite::default_path;
+pub use crate::error::ErrorCause;
+#[cfg(feature = "diagnose")]
+pub use crate::finding::text;
+pub use crate::lock::notice::{Notice, StoreSnapshot};
+pub use crate::net::file::open_text;
+pub use crate::runtime::{ClientLookups, Runtime, slow_lookup};
