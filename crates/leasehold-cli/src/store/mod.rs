@@ -17,6 +17,7 @@ pub use fingerprint::stable_hash;
 use crate::args::options::StoreOptions;
 use crate::os::shell::HOME_VARIABLE;
 use crate::output::fault::Fault;
+use crate::output::invisible::is_invisible;
 use crate::output::stderr::print_message;
 use leasehold::internal::default_path;
 use leasehold::url::{Scheme, Url};
@@ -389,7 +390,8 @@ fn read_env<T>(
 
 /// Returns the URL of the database, or `None` for [`LOCAL_UNSAFE`].
 fn parse_fallback(text: &str) -> Result<Option<Url>, Error> {
-    if text.trim().eq_ignore_ascii_case(LOCAL_UNSAFE) {
+    let word = text.trim_matches(|c: char| c.is_whitespace() || is_invisible(c));
+    if word.eq_ignore_ascii_case(LOCAL_UNSAFE) {
         return Ok(None);
     }
     Url::parse(text).map(Some)

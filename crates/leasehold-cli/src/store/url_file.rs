@@ -89,7 +89,7 @@ fn read_url(file: &Path) -> Result<Url, String> {
 
     let url = super::parse_url(&text).map_err(|error| error.to_string())?;
     if ends_with_stray_semicolon(&text, &url) {
-        return Err("the URL ends with ;, which is read as a part of it: remove it, or write it as %3B; the URL without it may select other locks, so first stop all clients that have used it".into());
+        return Err("the URL ends with ;, which is read as a part of it: first stop all clients that have used it, since the URL without it may select other locks; then remove it, or write a URL with %3B".into());
     }
     Ok(url)
 }

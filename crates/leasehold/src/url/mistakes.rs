@@ -5,6 +5,7 @@
 use super::known::SENTINEL_LOGIN;
 use super::opt_out::INSECURE;
 use super::parts::{Url, UrlOption};
+use super::scheme::Scheme;
 use crate::error::Error;
 
 pub(super) fn reject_quotes(text: &str) -> Result<(), Error> {
@@ -116,10 +117,13 @@ pub(super) fn reject_misplaced_fragment(url: &Url) -> Result<(), Error> {
     // In the sentinels' login, a `#` begins no fragment.
     let is_sentinel_login = |option: &UrlOption| option.is_any(&SENTINEL_LOGIN);
     let has_mark = |option: &UrlOption| option.contains('#') && !is_sentinel_login(option);
+    // Nor does it in the name of a Sentinel primary, which is the last part then.
+    let ends_with_name = url.scheme == Scheme::RedisSentinel && url.options.is_empty();
     let is_misplaced = url.hosts.contains('#')
-        || url.path.contains('#')
+        || url.path.contains('#') && !ends_with_name
         || url.options().any(has_mark)
         || url.fragment.contains('?')
+        || url.fragment.contains('&') && url.is_redis_with_tls()
         || !url.fragment.is_empty() && url.options.last().is_some_and(is_sentinel_login);
 
     if is_misplaced && url.scheme.is_redis() {
@@ -143,7 +147,7 @@ mod tests {
             "redis://h/0#note?lazy=1",
             "redis://h?db=1#note&prefix=x",
             "redis://h?password=hunter2#x&db=1&lazy=1",
-            "redis+sentinel://h/main#1",
+            "rediss://h/0#insecure&ssl_cert_reqs=none",
             "redis+unix:///s?password=hunter2#x",
         ] {
             let message = text_of(text).expect_err(text).to_string();
@@ -155,6 +159,8 @@ mod tests {
         for text in [
             "rediss://h/0?prefix=x#insecure",
             "rediss+sentinel://h/n#insecure",
+            "redis+sentinel://h/main#1",
+            "redis://h?user=u&username=u&password=p",
             "rediss://:p#insecure@h",
             "redis://h?password=a#b&prefix=x&timeout=5",
             "redis://h?lazy=1&password=a#b",

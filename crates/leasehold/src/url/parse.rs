@@ -152,7 +152,10 @@ impl Url {
         let mut take = |names: &[&str]| {
             let is_match = |option: &mut UrlOption| option.is_any(names) && option.value.is_some();
             let options: Vec<UrlOption> = self.options.extract_if(.., is_match).collect();
-            if options.iter().any(|option| *option != options[0]) {
+            if options
+                .iter()
+                .any(|option| option.value != options[0].value)
+            {
                 let name = names[0];
                 return Err(Error::config(format!("the option {name} is given twice")));
             }

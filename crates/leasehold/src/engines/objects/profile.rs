@@ -8,6 +8,7 @@ use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 use std::collections::HashMap;
 use std::env;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -53,7 +54,8 @@ impl Profile {
     /// Fails with `Config` if a file is malformed, or if neither has this profile. Otherwise a typing
     /// error would fall back to the host's role.
     pub(super) fn check_exists(&self) -> Result<(), Error> {
-        if !self.sections()?.is_empty() || self.name == "default" {
+        let sections: Vec<Section> = self.sections().collect::<Result<_, _>>()?;
+        if !sections.is_empty() || self.name == "default" {
             return Ok(());
         }
 
@@ -122,9 +124,8 @@ impl Profile {
     }
 
     fn settings(&self) -> HashMap<String, String> {
-        let sections = self.sections().unwrap_or_default();
-        sections
-            .into_iter()
+        self.sections()
+            .filter_map(Result::ok)
             .flatten()
             .filter_map(|(name, value)| Some((name.to_lowercase(), value?)))
             .filter(|(_, value)| !value.is_empty())
@@ -132,41 +133,52 @@ impl Profile {
     }
 
     /// Returns this profile's sections of both files; later ones take precedence.
-    fn sections(&self) -> Result<Vec<Section>, Error> {
+    fn sections(&self) -> impl Iterator<Item = Result<Section, Error>> {
         let mut sections = Vec::new();
         if let Some(config) = &self.config {
-            sections.extend(read_section(config, &format!("profile {}", self.name))?);
+            sections.push(read_section(config, &format!("profile {}", self.name)));
             if self.name == "default" {
-                sections.extend(read_section(config, "default")?);
+                sections.push(read_section(config, "default"));
             }
         }
 
-        sections.extend(read_section(&self.credentials, &self.name)?);
-        Ok(sections)
+        sections.push(read_section(&self.credentials, &self.name));
+        sections.into_iter().filter_map(Result::transpose)
     }
 }
 
 type Section = HashMap<String, Option<String>>;
 
-/// Returns the section `[wanted]` of a file. A file that cannot be read has none.
+/// Returns the section `[wanted]` of a file. A file that cannot be opened has none.
 fn read_section(path: &Path, wanted: &str) -> Result<Option<Section>, Error> {
+    let malformed = |error| Error::config(format!("{} is malformed: {error}", path.display()));
+    let text = match file::read_text(path) {
+        Err(error) if error.kind() == io::ErrorKind::Other => Err(malformed(error.to_string()))?,
+        text => text.unwrap_or_default(),
+    };
+
     let mut parser = Ini::new_cs();
     // AWS has no comments after a value, and no settings outside of a section.
     parser.set_inline_comment_symbols(Some(&[]));
     parser.set_default_section("");
 
-    let text = file::read_text(path).unwrap_or_default();
-    let sections = parser
-        .read(text)
-        .map_err(|error| Error::config(format!("{} is malformed: {error}", path.display())))?;
+    let lines: Vec<String> = text.lines().map(with_plain_header).collect();
+    let mut sections = parser.read(lines.join("\n")).map_err(malformed)?;
+    Ok(sections.remove(&plain_name(wanted)))
+}
 
-    let is_wanted = |name: &str| {
-        name.replace('"', "")
-            .split_whitespace()
-            .eq(wanted.split_whitespace())
-    };
-    let found = sections.into_iter().find(|(name, _)| is_wanted(name));
-    Ok(found.map(|(_, section)| section))
+/// AWS ignores the text after a header, and the quotes and extra spaces in it.
+fn with_plain_header(line: &str) -> String {
+    let header = line.trim_start().strip_prefix('[');
+    match header.and_then(|header| header.split_once(']')) {
+        Some((name, _)) => format!("[{}]", plain_name(name)),
+        None => line.to_owned(),
+    }
+}
+
+fn plain_name(name: &str) -> String {
+    let name = name.replace('"', "");
+    name.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// Reads the files again for each request: another program may have renewed the credentials.
@@ -247,6 +259,8 @@ mod tests {
         for text in [
             "\u{feff}[profile CI]\r\nRegion = a#b;c\r\n",
             "; note\n[profile  \"CI\"] # note\nregion=a#b;c\n# region=old",
+            "[profile CI] # was [profile old]\nregion=a#b;c",
+            "[profile \"CI\"]\nregion=a#b;c\n[profile CI]\noutput=json",
             "[profile ci]\nregion=other\n[profile CI]\ns3 =\n  max_queue_size = 5\nregion: a#b;c",
         ] {
             let profile = profile_in(&config, text, "CI");
@@ -264,5 +278,15 @@ mod tests {
         let error = profile.check_exists().unwrap_err().to_string();
 
         assert!(error.contains("is malformed: line 2"), "{error}");
+    }
+
+    #[test]
+    fn file_that_is_not_text_is_an_error() {
+        let config = tempfile::NamedTempFile::new().unwrap();
+        let profile = profile_in(&config, "[\0d\0", "default");
+
+        let error = profile.check_exists().unwrap_err().to_string();
+
+        assert!(error.contains("it is not text"), "{error}");
     }
 }
