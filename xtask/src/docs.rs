@@ -322,7 +322,7 @@ fn run_block(root: &Path, tmp_dir: &Path, document: &str, block: &Block) -> io::
         processes::isolate_build_output(&mut command, &tree::target(root));
         match &servers[..] {
             [] => {}
-            [server] => drop(command.env("LEASEHOLD_URL", server.url())),
+            [server] => drop(command.env("LEASEHOLD_URL", server.plain_url())),
             servers => {
                 let hosts: Vec<String> = servers
                     .iter()
@@ -330,7 +330,7 @@ fn run_block(root: &Path, tmp_dir: &Path, document: &str, block: &Block) -> io::
                     .collect();
                 command.env("LEASEHOLD_URL", format!("redlock://{}", hosts.join(",")));
                 for (server, number) in servers.iter().zip(1..) {
-                    command.env(format!("SERVER_{number}"), server.url());
+                    command.env(format!("SERVER_{number}"), server.plain_url());
                 }
             }
         }

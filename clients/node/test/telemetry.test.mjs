@@ -16,7 +16,9 @@ import { BusyError, connect, InvalidRequestError, LostError } from "leasehold-lo
 import { openTelemetry } from "leasehold-lock/opentelemetry";
 import { lossOf, PACKAGE, startRedis } from "./support.mjs";
 
-const { url } = await startRedis();
+const { url: server } = await startRedis();
+// A recovery would restore the locks that these tests flush.
+const url = `${server}?recovery=off`;
 context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
 
 /** Returns a client that reports to the SDK, and readers for its exporters. */
@@ -144,7 +146,7 @@ test("a grant, a timeout and a loss have the metrics of the manual", async () =>
 test("a flush that the release finds is a loss by the store", async () => {
   const { locks, metrics } = backend();
 
-  const flushed = locks.using("flushed", () => execFileSync("redis-cli", ["-u", url, "flushall"]));
+  const flushed = locks.using("flushed", () => execFileSync("redis-cli", ["-u", server, "flushall"]));
 
   await assert.rejects(flushed, { reason: "store" });
   assert.equal((await metrics())['losses_total{cause="store"}'], 1);
@@ -268,7 +270,7 @@ test("no work starts on a lock that expires while `aroundWork` blocks", async ()
 test("`resume` rejects if its lock is lost while a listener blocks", async () => {
   const ticket = await (await connect(url).acquire("slow:resumed", { ttl: 5000 })).detach(60_000);
   const { locks, values } = slowBackend("onAcquired", () => {
-    execFileSync("redis-cli", ["-u", url, "flushall"]);
+    execFileSync("redis-cli", ["-u", server, "flushall"]);
     block(5000); // until the lease has expired
   });
 

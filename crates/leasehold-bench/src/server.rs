@@ -14,12 +14,12 @@ impl Server {
     /// Starts a server, and waits until it responds.
     pub fn start() -> Result<Server, Error> {
         let process = RedisServer::start();
-        let control = redis::Client::open(process.url())?.get_connection()?;
+        let control = redis::Client::open(process.plain_url())?.get_connection()?;
         Ok(Server { process, control })
     }
 
     pub fn url(&self) -> String {
-        self.process.url()
+        self.process.plain_url()
     }
 
     pub fn port(&self) -> u16 {

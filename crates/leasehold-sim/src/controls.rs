@@ -78,16 +78,21 @@ pub enum Control {
     SilentRevocation,
     /// A client sends the claims for all its locks at once.
     NoWindow,
+    /// The URL has `recovery=off`.
+    NoRecovery,
+    /// A holder writes its lock back before each renewal, although no recovery is open.
+    RestoreOutsideRecovery,
 }
 
 impl Control {
     /// The guarantees that this bug violates.
     pub fn violates(self) -> &'static [Guarantee] {
         match self {
-            Control::DeadlineFromReply | Control::ReleaseWithoutOwnerCheck => {
-                &[Guarantee::Exclusion]
-            }
+            Control::DeadlineFromReply
+            | Control::ReleaseWithoutOwnerCheck
+            | Control::NoRecovery => &[Guarantee::Exclusion],
             Control::FakedRenewal => &[Guarantee::Exclusion, Guarantee::DataLossIsNoticed],
+            Control::RestoreOutsideRecovery => &[Guarantee::DataLossIsNoticed],
             Control::ForgottenRenewal => &[Guarantee::HolderKeepsLock],
             Control::OverlongLease => &[Guarantee::LockIsFreeInTime],
             Control::SilentRevocation => &[Guarantee::StoreKeepsLease],
@@ -250,6 +255,21 @@ impl Engine for BuggyEngine {
             (Control::FakedRenewal, Operation::Renew { .. }) => {
                 let renewed = Renewed::plain(LeaseSpan::FromSend(ttl));
                 return Some(Reply::Renew(Ok(RenewReply::Renewed(renewed))));
+            }
+            (Control::RestoreOutsideRecovery, Operation::Renew { .. }) => {
+                // The driver ignores the reply, whose number it does not know.
+                let number = ReqNo(request.number.0 + (1 << 20));
+                let operation = Operation::Claim(ClaimOptions {
+                    no: number,
+                    first: false,
+                    wait: false,
+                    spare: 0,
+                });
+                self.engine.send(Request {
+                    number,
+                    operation,
+                    ..request.clone()
+                });
             }
             (Control::DeadlineFromWrongRequest, Operation::Claim(_)) => {
                 let numbers = &mut lock(&self.state).wrong_numbers;

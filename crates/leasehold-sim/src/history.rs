@@ -15,6 +15,7 @@ use crate::waiting::WaitingTime;
 use crate::writes::Writes;
 use leasehold::{ClaimId, LossReason, Token};
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 use std::time::Duration;
@@ -50,12 +51,25 @@ pub struct History {
     pub(crate) expired_records: Vec<(Duration, String)>,
     /// When the store lost writes, or had two primaries.
     pub(crate) data_losses: Vec<DataLoss>,
+    /// The recoveries of Redis, in the order of their opening.
+    pub(crate) recoveries: Vec<RecoveryRecord>,
+    /// The claims that have kept their locks in a recovery.
+    pub(crate) restored: BTreeSet<ClaimId>,
     /// How many jobs have neither finished nor crashed.
     pub(crate) unfinished: usize,
     /// How many operators have a request to make or to finish.
     pub(crate) busy_operators: usize,
     is_traced: bool,
     hasher: DefaultHasher,
+}
+
+/// A time in which a Redis server has paused its grants.
+#[derive(Clone, Debug)]
+pub(crate) struct RecoveryRecord {
+    /// The server's host and the recovery's ID.
+    pub(crate) name: (String, String),
+    /// Until `Duration::MAX` while it is open.
+    pub(crate) period: Range<Duration>,
 }
 
 /// The progress and result of a job.

@@ -15,7 +15,8 @@ use crate::executor::{self, now, sleep, sleep_until};
 use crate::fault::{AimedFault, Effect, Fault, FaultKind};
 use crate::history::{self, AcquireOutcome, Attempt, InterventionRecord, log};
 use crate::scenario::{
-    Intervention, Job, JobEnd, LOCK_NAMES, LockKind, OperatorAction, Phase, Scenario, lock_name,
+    Intervention, Job, JobEnd, LOCK_NAMES, LockKind, OperatorAction, Phase, Scenario, StoreKind,
+    lock_name,
 };
 use crate::{calm, network, redis, stores};
 use futures_util::future::{Either, join_all, select};
@@ -198,9 +199,19 @@ async fn send_intervention(client: &Client, intervention: Intervention) {
 }
 
 async fn connect(scenario: &Scenario, host: usize) -> Client {
+    let has_bug = |bug| scenario.control == Some(bug);
+    let mut options = Vec::new();
+    if scenario.confirms_grants() && !has_bug(Control::IgnoredDurability) {
+        options.push("replicas=auto");
+    }
+    let can_recover = scenario.store.is_redis() && scenario.store != StoreKind::Redlock;
+    if can_recover && (!scenario.has_recovery || has_bug(Control::NoRecovery)) {
+        options.push("recovery=off");
+    }
+
     let mut url = stores::url(scenario.store).to_owned();
-    if scenario.confirms_grants() && scenario.control != Some(Control::IgnoredDurability) {
-        url += "?replicas=auto";
+    if !options.is_empty() {
+        url = format!("{url}?{}", options.join("&"));
     }
 
     let url = &url;

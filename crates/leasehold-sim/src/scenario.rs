@@ -42,6 +42,8 @@ pub struct Scenario {
     pub keeps_handles: bool,
     /// True if the URL of a store with replicas has `replicas=auto`.
     pub has_auto_replicas: bool,
+    /// False if the URL of Redis has `recovery=off`.
+    pub has_recovery: bool,
     /// The clients' hosts.
     pub hosts: Vec<Host>,
     /// The jobs, each of which runs in its own task.
@@ -269,6 +271,7 @@ impl Scenario {
             run_id_suffix: String::new(),
             keeps_handles: false,
             has_auto_replicas: false,
+            has_recovery: true,
             aimed_faults: Vec::new(),
             batch_interruption: None,
             interventions,
@@ -279,6 +282,11 @@ impl Scenario {
     /// True if the grants of all jobs wait for a replica, but their renewals need not.
     pub(crate) fn confirms_grants(&self) -> bool {
         self.has_auto_replicas && self.store.has_replicas()
+    }
+
+    /// True if Redis pauses its grants after a restart, a flush or a failover.
+    pub(crate) fn recovers(&self) -> bool {
+        self.has_recovery && self.store.is_redis() && self.store != StoreKind::Redlock
     }
 
     /// Adds an operator, who acts on the first lock.

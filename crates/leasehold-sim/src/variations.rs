@@ -71,6 +71,7 @@ fn move_to_redis(random: &mut Random, scenario: &mut Scenario, store: StoreKind)
         .retain(|fault| !matches!(fault.kind, Duplicate | Throttle | Unavailable));
     let is_durable = store.has_replicas() && random.percent(40);
     scenario.has_auto_replicas = scenario.seed.is_multiple_of(3);
+    scenario.has_recovery = !scenario.seed.is_multiple_of(7);
     for job in &mut scenario.jobs {
         job.options.is_durable = is_durable;
         if store == StoreKind::Redlock && !job.kind.is_mutex() {

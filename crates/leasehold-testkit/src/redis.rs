@@ -91,8 +91,13 @@ impl RedisServer {
         self.process.id()
     }
 
-    /// The server's URL.
+    /// The URL for tests that are not about a loss of data, which need no pause on a new server.
     pub fn url(&self) -> String {
+        self.plain_url() + "?recovery=off"
+    }
+
+    /// The URL without options.
+    pub fn plain_url(&self) -> String {
         format!("redis://127.0.0.1:{}", self.port)
     }
 
@@ -160,7 +165,7 @@ impl RedisServer {
 impl RedisServer {
     /// Opens a connection.
     pub fn connection(&self) -> Connection {
-        redis::Client::open(self.url())
+        redis::Client::open(self.plain_url())
             .unwrap()
             .get_connection()
             .unwrap()
@@ -177,7 +182,7 @@ impl RedisServer {
     /// # Errors
     /// Fails on an error reply or a closed connection, as when the server changes its role.
     pub fn try_query<T: FromRedisValue>(&self, args: &[&str]) -> RedisResult<T> {
-        let mut connection = redis::Client::open(self.url())?.get_connection()?;
+        let mut connection = redis::Client::open(self.plain_url())?.get_connection()?;
         redis::cmd(args[0]).arg(&args[1..]).query(&mut connection)
     }
 

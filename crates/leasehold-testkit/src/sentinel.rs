@@ -39,8 +39,13 @@ impl Deployment {
         deployment
     }
 
-    /// The URL for Leasehold.
+    /// The URL for tests that are not about a loss of data, which need no pause on a new server.
     pub fn url(&self) -> String {
+        self.plain_url() + "?recovery=off"
+    }
+
+    /// The URL without options.
+    pub fn plain_url(&self) -> String {
         let hosts: Vec<String> = self
             .sentinels
             .iter()

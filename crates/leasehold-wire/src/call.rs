@@ -268,6 +268,13 @@ pub fn raise_to(counter: &str, minimum: u64) -> Call {
     }
 }
 
+/// Like [`raise_to`], but leaves a low counter as it is, so that no recovery is skipped or ended.
+pub fn raise_unless_low(counter: &str, minimum: u64) -> Call {
+    let mut call = raise_to(counter, minimum);
+    call.args.push("high".to_owned());
+    call
+}
+
 /// Reads a lock's holder and at most `max_waiters` waiters.
 pub fn inspect(keys: Keys, max_waiters: usize) -> Call {
     Call {

@@ -35,6 +35,17 @@ pub struct Keys {
     pub channels: String,
 }
 
+/// The keys of a [recovery](crate::recovery).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecoveryKeys {
+    /// The counter that shows a loss of data.
+    pub counter: String,
+    /// The hash with the server's run, and the state of an open recovery.
+    pub state: String,
+    /// The channel that announces a recovery.
+    pub roll_call: String,
+}
+
 impl Space {
     /// The default key prefix.
     pub const DEFAULT_PREFIX: &'static str = "leasehold:";
@@ -89,9 +100,7 @@ impl Space {
     /// The keys of a resource. On a Cluster all of them are in the slot of the lock, and each slot
     /// has a token counter of its own. On a single server, all locks share one.
     pub fn keys(&self, name: &ResourceName) -> Keys {
-        let slot = self.slot_of(name);
-        let slot_tag = slot.map(|slot| format!("{{{}}}", SLOT_TAGS[usize::from(slot)]));
-        let slot_tag = slot_tag.as_deref().unwrap_or_default();
+        let slot_tag = &*slot_tag(self.slot_of(name));
 
         let prefix = self.prefix.as_str();
         let name = name.as_str();
@@ -115,6 +124,43 @@ impl Space {
             self.keys(name).counter.into()
         } else {
             self.counter().into()
+        }
+    }
+
+    /// The keys for the recoveries of a single server's database `db`.
+    pub fn recovery(&self, db: u32) -> RecoveryKeys {
+        RecoveryKeys {
+            counter: self.counter.clone(),
+            state: format!("{}\u{1}recovery", self.prefix),
+            // The databases of a server share its channels.
+            roll_call: format!("{}\u{1}roll-call:{db}", self.prefix),
+        }
+    }
+
+    /// The keys for the recoveries of the Cluster node that has the slots from `first` to `last`.
+    /// `None` if no lock can be in those slots.
+    pub fn node_recovery(&self, first: u16, last: u16) -> Option<RecoveryKeys> {
+        let has_locks = self.is_sharded || (first..=last).contains(&slot(&self.counter));
+        let is_valid = usize::from(last) < SLOTS;
+
+        // Resharding moves a node's first slots, so the last one rarely changes.
+        (has_locks && is_valid).then(|| {
+            let tag = slot_tag(self.is_sharded.then_some(last));
+            RecoveryKeys {
+                counter: format!("{}\u{1}node{tag}", self.prefix),
+                state: format!("{}\u{1}recovery{tag}", self.prefix),
+                ..self.recovery(0)
+            }
+        })
+    }
+
+    /// The keys with which a lock is restored on a Cluster.
+    pub fn slot_recovery(&self, name: &ResourceName) -> RecoveryKeys {
+        let tag = slot_tag(self.slot_of(name));
+        RecoveryKeys {
+            counter: self.counter_of(name).into_owned(),
+            state: format!("{}\u{1}restored{tag}", self.prefix),
+            ..self.recovery(0)
         }
     }
 
@@ -146,6 +192,12 @@ impl Space {
     pub fn channel(&self, client: u64) -> String {
         format!("{}{client:016x}", self.channels())
     }
+}
+
+fn slot_tag(slot: Option<u16>) -> String {
+    slot.map_or_else(String::new, |slot| {
+        format!("{{{}}}", SLOT_TAGS[usize::from(slot)])
+    })
 }
 
 /// For each slot, the smallest number that maps to it when used as a hash tag. With that tag, a key

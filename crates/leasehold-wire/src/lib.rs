@@ -15,16 +15,17 @@ mod keys;
 pub mod probe;
 pub mod quorum;
 pub mod record;
+pub mod recovery;
 mod reply;
 mod scripts;
 
 pub use call::{
     Call, Change, ClientRegistry, Detach, HoldState, NativeClaim, claim, detach, forget, inspect,
-    lock_value, raise, raise_and_claim, raise_to, registry, registry_claim, registry_field,
-    release, release_batch, release_hot, renew, renew_batch,
+    lock_value, raise, raise_and_claim, raise_to, raise_unless_low, registry, registry_claim,
+    registry_field, release, release_batch, release_hot, renew, renew_batch,
 };
 pub use cluster::SlotRange;
-pub use keys::{Keys, PrefixError, SLOTS, Space, slot};
+pub use keys::{Keys, PrefixError, RecoveryKeys, SLOTS, Space, slot};
 pub use reply::{
     ClaimOutcome, LockState, LockView, Malformed, NativeOutcome, Push, Record, RegistryEntry,
     ReleaseOutcome, RenewOutcome, Reply, WaiterView, counter,

@@ -187,6 +187,8 @@ pub enum ClaimOutcome {
     Stale,
     /// Nothing is decided yet: make the same call again.
     Again,
+    /// Nothing was done, because the token counter is missing or a recovery is open.
+    LowCounter,
 }
 
 impl ClaimOutcome {
@@ -198,6 +200,7 @@ impl ClaimOutcome {
         let outcome = match reply {
             Reply::Int(4) => Some(ClaimOutcome::Stale),
             Reply::Int(5) => Some(ClaimOutcome::Again),
+            Reply::Int(6) => Some(ClaimOutcome::LowCounter),
             Reply::List(items) => match items.as_slice() {
                 [Reply::Int(1), Reply::Int(counter), Reply::Int(spare)] => {
                     Some(ClaimOutcome::Granted {
@@ -431,6 +434,8 @@ pub enum Push {
     },
     /// An operator revoked the hold or the queue entry.
     Revoked(ClaimId),
+    /// A hold with a larger token has replaced this one in a recovery.
+    Lost(ClaimId),
     /// The holder has released, and this claim should repeat its request now.
     AskAgain(ClaimId),
     /// The claim is next in line for a hot lock.
@@ -443,6 +448,7 @@ impl Push {
         let mut fields = std::str::from_utf8(message).ok()?.split(' ');
         let push = match (fields.next()?, fields.next()?.parse().ok()?) {
             ("revoked", claim) => Push::Revoked(claim),
+            ("lost", claim) => Push::Lost(claim),
             ("again", claim) => Push::AskAgain(claim),
             ("next", claim) => Push::NextInLine(claim),
             ("granted", claim) => Push::Granted {

@@ -13,7 +13,7 @@
 //! | `<claim>+<delay_ms>` | Held, and claims may be waiting |
 //! | `<claim>+<delay_ms>@<ballot>` | One node's vote on Redlock |
 //! | `~<claim>…` | Released, and in cooldown |
-//! | `!<claim>…` | Revoked by an operator: it can be released, but not renewed |
+//! | `!<claim>…` | Revoked by an operator, or lost in a [recovery](crate::recovery): it can be released, but not renewed |
 //! | `=<write> <token_base> <base_us>\n<record>` | The record of a lock with several permits |
 //!
 //! Every other value belongs to a foreign client. Each write of a record reserves 16 tokens, and is
@@ -98,21 +98,24 @@ macro_rules! script {
     };
 }
 
-pub(crate) static CLAIM: Script = script!("claim", after "value", "queue");
-pub(crate) static RELEASE: Script = script!("release", after "value", "queue");
+pub(crate) static CLAIM: Script = script!("claim", after "value", "counter", "queue");
+pub(crate) static RELEASE: Script = script!("release", after "value", "counter", "queue");
 pub(crate) static RELEASE_BATCH: Script = script!("release_batch");
 pub(crate) static RENEW: Script = script!("renew", after "value");
 pub(crate) static RENEW_BATCH: Script = script!("renew_batch");
-pub(crate) static RAISE: Script = script!("raise");
+pub(crate) static RAISE: Script = script!("raise", after "counter");
+pub(crate) static RECOVERY_OPEN: Script = script!("recovery_open", after "counter", "recovery");
+pub(crate) static RECOVERY_CLOSE: Script = script!("recovery_close", after "counter", "recovery");
+pub(crate) static RESTORE: Script = script!("restore", after "value", "counter", "recovery");
 pub(crate) static INSPECT: Script = script!("inspect");
 pub(crate) static REGISTRY: Script = script!("registry");
 pub(crate) static DETACH: Script = script!("detach");
 pub(crate) static FORGET: Script = script!("forget");
 pub(crate) static RECORD_CREATE: Script =
-    script!("record_create", after "value", "record", "record_new");
+    script!("record_create", after "value", "counter", "record", "record_new");
 pub(crate) static RECORD_EDIT: Script =
-    script!("record_edit", after "value", "record", "record_new");
-pub(crate) static RECORD_SWAP: Script = script!("record_swap", after "value", "record");
+    script!("record_edit", after "value", "counter", "record", "record_new");
+pub(crate) static RECORD_SWAP: Script = script!("record_swap", after "value", "counter", "record");
 pub(crate) static QUORUM_VOTE: Script = script!("quorum_vote", after "value");
 pub(crate) static QUORUM_RELEASE: Script = script!("quorum_release", after "value");
 pub(crate) static QUORUM_RENEW: Script = script!("quorum_renew", after "value");
@@ -142,6 +145,9 @@ pub fn scripts() -> impl Iterator<Item = &'static Script> {
         &RELEASE_BATCH,
         &RENEW_BATCH,
         &RECORD_EDIT,
+        &RECOVERY_OPEN,
+        &RECOVERY_CLOSE,
+        &RESTORE,
     ]
     .into_iter()
 }

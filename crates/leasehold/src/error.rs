@@ -78,6 +78,8 @@ pub enum ErrorCause {
     NoPermission,
     /// Redis has no password, and therefore accepts only local clients.
     ProtectedMode,
+    /// Redis is up, but grants nothing while holders restore their locks.
+    Recovering,
     /// The Redis server is a replica.
     Replica,
     /// Too few replicas have confirmed the lock.

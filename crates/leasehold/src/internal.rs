@@ -1,6 +1,6 @@
 //! What the CLI uses beyond the stable API. It may change in any release.
 
-pub use crate::engine::{ClientUsage, LockUsage, Usage};
+pub use crate::engine::{ClientUsage, FirstPause, LockUsage, Usage};
 #[cfg(feature = "redis")]
 pub use crate::engines::redis::redlock::servers as redlock_servers;
 #[cfg(feature = "sqlite")]

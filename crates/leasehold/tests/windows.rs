@@ -68,7 +68,7 @@ mod redis_store {
         }
 
         fn connect(&self, context: Context) -> Pending<'_, Arc<dyn Engine>> {
-            let url = format!("{}?prefix={}", self.url, self.prefix);
+            let url = format!("{}?prefix={}&recovery=off", self.url, self.prefix);
             Box::pin(async move { engines::open(&url, context).await.unwrap() })
         }
     }

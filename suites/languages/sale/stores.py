@@ -83,9 +83,11 @@ class LockServer:
 
     def __init__(self, place: Path, stack: ExitStack) -> None:
         self._place, self._stack = place, stack
-        self.url, self._process = stack.enter_context(redis_server(place))
-        self._primary = RedisStore(self.url)
-        self._port = urlsplit(self.url).port
+        url, self._process = stack.enter_context(redis_server(place))
+        # The sale needs stale holders, whose locks a recovery would restore.
+        self.url = f"{url}?recovery=off"
+        self._primary = RedisStore(url)
+        self._port = urlsplit(url).port
 
     def flush(self) -> None:
         self._primary.call("FLUSHALL")

@@ -61,7 +61,7 @@ impl GroupRun<'_> {
         cargo.envs(wine).env("WINEDEBUG", "-all");
         cargo.env("CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER", "wine");
         cargo.env("RUST_TEST_THREADS", core_count().max(2).to_string());
-        cargo.env("LEASEHOLD_TEST_REDIS_URL", redis.url());
+        cargo.env("LEASEHOLD_TEST_REDIS_URL", redis.plain_url());
         // Wine's server outlives its last program by several seconds, so wait for it.
         let mut command = Command::new("sh");
         command.args([

@@ -17,12 +17,11 @@ use crate::output::invisible::is_invisible;
 use crate::output::stderr::print_message;
 use crate::output::view;
 use crate::store::Store;
-use crate::store::client::disconnect;
+use crate::store::client::{disconnect, timeout_after_pause};
 use crate::store::notices::MAX_NOTICES;
 use crate::store::outages::OutageReporter;
 use crate::store::unreached::UnreachedWarning;
-use leasehold::internal::Notice;
-use leasehold::internal::slow_lookup;
+use leasehold::internal::{FirstPause, Notice, slow_lookup};
 use leasehold::{
     Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, EventKind, Guard, HoldPolicy,
     Inspection, Instant, LockEvent, Observer,
@@ -89,6 +88,7 @@ pub struct LockClient<'a> {
     started: Instant,
     /// The deadline of the latest acquire.
     deadline: Instant,
+    first_pause: FirstPause,
     observer: Arc<FailureObserver>,
     /// The failed requests that must end the wait, which the library would otherwise retry.
     fatal: UnboundedReceiver<Error>,
@@ -113,6 +113,7 @@ impl<'a> LockClient<'a> {
             client: None,
             started,
             deadline,
+            first_pause: FirstPause::default(),
             observer,
             fatal,
         }
@@ -155,10 +156,11 @@ impl<'a> LockClient<'a> {
         self.deadline = time_left.map_or(Instant::FAR, |left| now() + left + overrun);
 
         let with_timeout = async {
-            let waiting = timeout(self.deadline.since(now()), self.connect_and_wait(name));
-            waiting
+            let limit = self.deadline.since(now());
+            let first_pause = self.first_pause.clone();
+            timeout_after_pause(limit, &first_pause, self.connect_and_wait(name))
                 .await
-                .unwrap_or_else(|_| Err(self.timeout_fault(name)))
+                .unwrap_or_else(|| Err(self.timeout_fault(name)))
         };
         unless_signalled(signals, with_timeout).await
     }
@@ -286,13 +288,14 @@ impl<'a> LockClient<'a> {
 
         loop {
             let is_first = last_error.is_none();
-            let attempt = timeout(attempt_timeout, self.store.connect_with(self.builder())).await;
+            let connecting = self.store.connect_with(self.builder());
+            let attempt = timeout_after_pause(attempt_timeout, &self.first_pause, connecting).await;
             let error = match (attempt, last_error) {
-                (Ok(Ok(client)), _) => return Ok(client),
+                (Some(Ok(client)), _) => return Ok(client),
 
                 // After a timeout, the error of the previous attempt says more about the cause.
-                (Ok(Err(error)), _) | (Err(_), Some(error)) => error,
-                (Err(_), None) => return Err(self.timeout_fault(name)),
+                (Some(Err(error)), _) | (None, Some(error)) => error,
+                (None, None) => return Err(self.timeout_fault(name)),
             };
 
             let time_left = self.time_left().unwrap_or(Duration::MAX);
@@ -328,7 +331,8 @@ impl<'a> LockClient<'a> {
 
         let builder = Client::builder()
             .label(waiting.label.clone())
-            .program(program.clone());
+            .program(program.clone())
+            .first_pause(self.first_pause.clone());
         let builder = builder.observer(self.observer.clone());
         if *quiet {
             builder

@@ -2,16 +2,21 @@
 
 use super::Store;
 use crate::args::options::StoreOptions;
-use crate::os::new_runtime;
+use crate::os::{new_runtime, now};
 use crate::output::fault::{Fault, os_fault};
 use futures_util::FutureExt;
+use leasehold::internal::FirstPause;
 use leasehold::url::Scheme;
 use leasehold::{Client, Error};
+use std::pin::pin;
 use std::time::Duration;
 use tokio::task::LocalSet;
 use tokio::time::timeout;
 
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long one attempt at a lock may take once the first pause has used up the wait.
+const TIMEOUT_AFTER_PAUSE: Duration = Duration::from_secs(1);
 
 /// Runs `work` on a new single-threaded runtime.
 pub fn block_on<T>(work: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
@@ -58,6 +63,25 @@ pub fn request_once<T>(
         disconnect(client).await;
         Ok(reply?)
     })
+}
+
+/// Awaits `work` for `limit`, or for longer if connecting waits for a pause of the store.
+pub async fn timeout_after_pause<T>(
+    mut limit: Duration,
+    first_pause: &FirstPause,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let mut work = pin!(work);
+    loop {
+        if let Ok(output) = timeout(limit, &mut work).await {
+            return Some(output);
+        }
+
+        limit = (first_pause.end()? + TIMEOUT_AFTER_PAUSE).since(now());
+        if limit.is_zero() {
+            return None;
+        }
+    }
 }
 
 /// Disconnects a client, so that its claims are withdrawn before this process exits.

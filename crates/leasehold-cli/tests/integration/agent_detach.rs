@@ -381,7 +381,7 @@ fn unconfirmed_detach_names_the_hung_replica() {
         let info = primary.send_inline("INFO replication").unwrap();
         info.contains("state=online").then_some(())
     });
-    let mut agent = Agent::start(&dir, &format!("{}?replicas=auto", primary.url()));
+    let mut agent = Agent::start(&dir, &format!("{}?replicas=auto", primary.plain_url()));
     let grant = agent.acquire(json!({"name": "a"}));
     replica.freeze();
 

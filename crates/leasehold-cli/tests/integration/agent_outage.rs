@@ -30,7 +30,7 @@ fn fail_to_release(client: &mut Connection, grant: &Value) {
 fn abandoned_extended_lock_is_released_after_the_outage() {
     let dir = TestDir::new();
     let mut server = Server::start(&dir, &["--appendonly", "yes", "--appendfsync", "always"]);
-    let (mut agent, mut client) = start_on_stdio(&dir, &server.url());
+    let (mut agent, mut client) = start_on_stdio(&dir, &server.plain_url());
     acquire_extended(&mut client, "a");
 
     server.kill();
@@ -39,14 +39,14 @@ fn abandoned_extended_lock_is_released_after_the_outage() {
     server.restart();
 
     assert!(agent.wait().success());
-    Agent::start(&dir, &server.url()).acquire(json!({"name": "a", "wait_ms": 0}));
+    Agent::start(&dir, &server.plain_url()).acquire(json!({"name": "a", "wait_ms": 0}));
 }
 
 #[test]
 fn rejected_release_does_not_keep_the_agent() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
-    let (mut agent, mut client) = start_on_stdio(&dir, &server.url());
+    let (mut agent, mut client) = start_on_stdio(&dir, &server.plain_url());
     let grant = acquire_extended(&mut client, "a");
 
     server.query("ACL SETUSER default resetkeys");
@@ -60,7 +60,7 @@ fn rejected_release_does_not_keep_the_agent() {
 fn failed_release_does_not_block_the_shutdown_of_a_shared_agent() {
     let dir = TestDir::new();
     let mut server = Server::start(&dir, &[]);
-    let mut agent = Agent::start(&dir, &server.url());
+    let mut agent = Agent::start(&dir, &server.plain_url());
     let grant = acquire_extended(&mut agent, "a");
 
     server.kill();
@@ -76,7 +76,7 @@ fn only_agent_with_many_locks_gives_up_in_a_long_outage() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
     let agents = [(1, 1), (10_000, 1), (200, 50)].map(|(pairs, set_size)| {
-        let mut agent = Agent::start(&dir, &server.url());
+        let mut agent = Agent::start(&dir, &server.plain_url());
         for number in 0..pairs {
             for option in ["min_hold_ms", "lock_delay_ms"] {
                 let names: Vec<_> = (0..set_size)

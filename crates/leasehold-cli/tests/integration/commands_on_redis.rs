@@ -378,7 +378,7 @@ fn empty_list_explains_how_to_see_foreign_locks() {
         "{stderr}"
     );
 
-    let url = env.server.url() + "?prefix=";
+    let url = env.server.url() + "&prefix=";
     let stdout = out(&env.output(&["inspect", "theirs", "--url", &url]));
     assert!(stdout.contains("a foreign client (token)"), "{stdout}");
     assert_eq!(err(&env.output(&["list", "--url", &url])), "");
@@ -497,4 +497,35 @@ fn password_is_never_printed() {
             }
         }
     }
+}
+
+#[test]
+fn short_wait_gets_the_first_lock_of_a_new_server() {
+    for wait in ["0s", "100ms"] {
+        let env = TestEnv::new(&[]);
+        let url = env.server.plain_url();
+
+        let output = env.output(&["run", "a", "--url", &url, "--wait", wait, "--", "true"]);
+
+        assert_eq!((code(&output), &*err(&output)), (0, ""), "{wait}");
+    }
+}
+
+#[test]
+fn running_command_keeps_its_lock_through_a_flush() {
+    let env = TestEnv::new(&[]);
+    let url = env.server.plain_url();
+    let script = "touch held; until [ -e done ]; do sleep 0.05; done";
+    let mut holder = env.dir.start(
+        "holder",
+        &["run", "a", "--url", &url, "--", "sh", "-c", script],
+    );
+    wait_for_file(&env.dir.path("held"));
+
+    env.server.query("FLUSHDB");
+    let rival = env.output(&["run", "a", "--url", &url, "--wait", "3s", "--", "true"]);
+    std::fs::write(env.dir.path("done"), "").unwrap();
+
+    assert_eq!(code(&rival), 75, "{}", err(&rival));
+    assert_eq!(holder.wait().code(), Some(0));
 }

@@ -380,7 +380,7 @@ fn inspect_with_pattern_suggests_list() {
 fn force_release_rejects_foreign_key() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
-    let url = format!("{}?prefix=lock:", server.url());
+    let url = format!("{}?prefix=lock:", server.plain_url());
     server.query("SET lock:a somebody");
 
     let output = run_at(&dir, &url, &["release", "a", "--force"]);

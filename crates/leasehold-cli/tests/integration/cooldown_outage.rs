@@ -36,7 +36,7 @@ impl TestEnv {
             "run",
             "cron",
             "--url",
-            &self.server.url(),
+            &self.server.plain_url(),
             "--min-hold",
             "15m",
             "-q",
@@ -61,15 +61,21 @@ impl TestEnv {
     }
 
     fn is_in_cooldown(&self) -> bool {
-        let output = self
-            .dir
-            .output(&["inspect", "cron", "--url", &self.server.url(), "--json"]);
+        let output = self.dir.output(&[
+            "inspect",
+            "cron",
+            "--url",
+            &self.server.plain_url(),
+            "--json",
+        ]);
         String::from_utf8_lossy(&output.stdout).contains("\"cooldown\"")
     }
 
     /// Starts an agent, and acquires the lock through it.
     fn start_agent(&self, ttl_ms: u64) -> (Process, impl FnMut() -> String + use<>) {
-        let mut command = self.dir.leasehold(&["agent", "--url", &self.server.url()]);
+        let mut command = self
+            .dir
+            .leasehold(&["agent", "--url", &self.server.plain_url()]);
         let mut agent = Process(
             command
                 .stdin(Stdio::piped())
@@ -187,7 +193,7 @@ fn shutdown_stores_cooldown_of_dropped_guard() {
         .build()
         .unwrap();
     let client = runtime
-        .block_on(Client::connect(&env.server.url()))
+        .block_on(Client::connect(&env.server.plain_url()))
         .unwrap();
     let lock = client
         .mutex("cron")
@@ -218,7 +224,7 @@ fn run_warns_about_cooldown_only_with_fallback() {
         ("c --fallback local-unsafe --min-hold 0s", false),
         ("d --min-hold 1m --lock-delay 1m", false),
     ] {
-        let line = format!("run {options} --url {} -- true", server.url());
+        let line = format!("run {options} --url {} -- true", server.plain_url());
         let output = dir.output(&Vec::from_iter(line.split(' ')));
 
         let stderr = String::from_utf8_lossy(&output.stderr);
@@ -234,7 +240,7 @@ fn run_warns_about_cooldown_only_with_fallback() {
 #[test]
 fn agent_warns_once_about_cooldown_with_fallback() {
     let TestEnv { server, dir } = TestEnv::new();
-    let agent = Agent::start(&dir, &server.url());
+    let agent = Agent::start(&dir, &server.plain_url());
     let mut client = agent.connect(json!({"fallback": "local-unsafe"}));
 
     let warns = [("a", 0), ("b", 1000), ("c", 1000)].map(|(name, min_hold_ms)| {

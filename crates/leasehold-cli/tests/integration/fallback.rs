@@ -14,7 +14,7 @@ fn commands_use_database_when_redis_dies() {
     let dir = TestDir::new();
     let database = PostgresServer::start();
     let redis = Server::start(&dir, &[]);
-    let url = redis.url();
+    let url = redis.plain_url();
     let fallback = format!(
         "{}?access_lease_ms={}",
         database.url(),

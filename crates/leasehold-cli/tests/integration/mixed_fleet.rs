@@ -26,7 +26,7 @@ const INCREMENT: &str = "n=$(cat count); echo $((n + 1)) >count";
 fn versions_take_turns_on_redis() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
-    take_turns(&dir, &server.url());
+    take_turns(&dir, &server.plain_url());
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn versions_share_a_busy_semaphore() {
     mysql.query("CREATE DATABASE IF NOT EXISTS leasehold");
 
     for (url, port) in [
-        (redis.url(), redis.port()),
+        (redis.plain_url(), redis.port()),
         (postgres.url(), postgres.port()),
         (mysql.url("leasehold"), mysql.port()),
     ] {
@@ -207,9 +207,9 @@ fn nested_run_joins_across_versions() {
     let server = Server::start(&dir, &[]);
 
     for (outer, inner, url) in [
-        (old, NEW_BINARY, server.url()),
-        (NEW_BINARY, old, server.url() + "/0"),
-        (NEW_BINARY, old, server.url()),
+        (old, NEW_BINARY, server.plain_url()),
+        (NEW_BINARY, old, server.plain_url() + "/0"),
+        (NEW_BINARY, old, server.plain_url()),
     ] {
         let mut run = Command::new(outer);
         run.args([
@@ -251,7 +251,7 @@ fn ticket_has_one_worker_across_versions() {
 
     for programs in [[old, NEW_BINARY], [NEW_BINARY, old]] {
         let [mut first, mut second] =
-            programs.map(|program| Agent::start_program(program, &dir, &server.url()));
+            programs.map(|program| Agent::start_program(program, &dir, &server.plain_url()));
         let reservation = second.acquire(json!({"name": "job", "ttl_ms": HOUR_MS}));
         let ticket = second.detach(&reservation, HOUR_MS);
 

@@ -135,7 +135,7 @@ fn placeholder_warns_unless_it_is_a_password_or_escaped() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
     server.query("ACL SETUSER app on >${x} ~* +@all");
-    let url = format!("{}?prefix=${{STAGE}}:", server.url());
+    let url = format!("{}?prefix=${{STAGE}}:", server.plain_url());
 
     for text in [
         run_messages(&url, ""),
@@ -151,7 +151,10 @@ fn placeholder_warns_unless_it_is_a_password_or_escaped() {
         "prefix=%24{tag}",
         "user=app&password=${x}",
     ] {
-        assert_eq!(run_messages(&format!("{}?{options}", server.url()), ""), "");
+        assert_eq!(
+            run_messages(&format!("{}?{options}", server.plain_url()), ""),
+            ""
+        );
     }
     assert_eq!(
         run_messages(&server.url().replace("//", "//app:${x}@"), ""),
@@ -186,7 +189,7 @@ fn missing_fallback_warns_while_others_are_connected() {
     let dir = TestDir::new();
     let database = PostgresServer::start();
     let redis = Server::start(&dir, &[]);
-    let url = redis.url();
+    let url = redis.plain_url();
     let with_fallback = format!("LEASEHOLD_FALLBACK={}", database.url());
     assert_eq!(run_messages(&url, &with_fallback), "");
     assert_eq!(run_messages(&url, ""), "", "the other client has exited");

@@ -261,7 +261,7 @@ fn commands_work_on_redis() {
 fn rejected_password_hints_at_trailing_comment() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
-    let url = format!("{}?user=app&password=hunter2 # prod", server.url());
+    let url = format!("{}?user=app&password=hunter2 # prod", server.plain_url());
 
     for command in ["list", "doctor"] {
         let output = Cli {
@@ -282,7 +282,7 @@ fn rejected_password_hints_at_trailing_comment() {
 fn unknown_option_warns_once_and_hides_its_value() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
-    let url = &format!("{}?lazy=hunter2", server.url());
+    let url = &format!("{}?lazy=hunter2", server.plain_url());
 
     for args in [&["run", "a", "--", "true"][..], &["list"], &["doctor"]] {
         let output = Cli { dir: &dir, url }.leasehold(args);

@@ -78,7 +78,7 @@ fn sqlite_passes_for_a_minute() {
 fn redis_passes() {
     let mut server = RedisServer::start_with(&PERSISTENT);
 
-    verify_under_faults(&["--url", &server.url()], |fault| {
+    verify_under_faults(&["--url", &server.plain_url()], |fault| {
         inject_into_redis(&mut server, fault);
     });
 }
@@ -126,7 +126,7 @@ fn redlock_passes() {
 fn fallback_passes() {
     let mut redis = RedisServer::start_with(&PERSISTENT);
     let database = PostgresServer::start();
-    let store = ["--url", &redis.url(), "--fallback", &database.url()];
+    let store = ["--url", &redis.plain_url(), "--fallback", &database.url()];
 
     verify_under_faults(&store, |fault| inject_into_redis(&mut redis, fault));
 }

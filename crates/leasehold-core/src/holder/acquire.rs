@@ -154,12 +154,12 @@ impl<E: RequestError> Holder<E> {
 
     /// A revocation may overtake the reply to the claim request that was granted. So a waiter
     /// remembers its request in flight, and `on_claim_granted` discards that request's grant.
-    pub(super) fn on_revoked(&mut self, now: Instant) {
+    pub(super) fn on_taken_away(&mut self, now: Instant, reason: LossReason) {
         match &mut self.phase {
             Phase::Acquiring(state) => {
                 state.revoked_request = self.calls.claim.as_ref().map(|call| call.no)
             }
-            _ => self.mark_lost(now, LossReason::Revoked),
+            _ => self.mark_lost(now, reason),
         }
     }
 

@@ -125,12 +125,16 @@ pub enum Input<E> {
     Granted(Grant),
     /// Passes the hold to another task of the process, which gets its own token and `max_hold`.
     HandOn,
+    /// The store has lost the hold.
+    Lost,
     /// Prepares a hand-off: renew now, and find out whether other claims wait in the store.
     Refresh,
     /// The holder releases the lock.
     Release,
     /// A reply arrived. Unknown request numbers are ignored.
     Reply(ReqNo, Reply<E>),
+    /// The store may have lost the hold, and has it again. A durable lock needs a new confirmation.
+    Restored,
     /// An operator revoked the hold.
     Revoked,
     /// Time has passed.
@@ -448,10 +452,12 @@ impl<E: RequestError> Holder<E> {
             Input::Detach => self.detach(now),
             Input::Granted(grant) => self.on_pushed_grant(now, grant),
             Input::HandOn => self.hand_off(now),
+            Input::Lost => self.on_taken_away(now, LossReason::Store),
             Input::Refresh => self.refresh(now),
             Input::Release => self.release(now),
             Input::Reply(no, reply) => self.on_reply(now, no, reply),
-            Input::Revoked => self.on_revoked(now),
+            Input::Restored => self.on_restored(now),
+            Input::Revoked => self.on_taken_away(now, LossReason::Revoked),
             Input::Tick => {}
         }
     }
@@ -681,7 +687,7 @@ impl<E: RequestError> Holder<E> {
 
         match verb {
             Verb::Claim(_) => true,
-            Verb::Renew { detached, .. } => detached || !self.is_in_use(),
+            Verb::Renew { detached, .. } => detached || !self.is_in_use() || self.is_restored(),
             Verb::Release { .. } => false,
         }
     }

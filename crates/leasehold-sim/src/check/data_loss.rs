@@ -50,6 +50,14 @@ impl Checker<'_> {
             .any(|loss| at < self.detection_time(hold, loss))
     }
 
+    /// True if a data loss can have given a hold a rival.
+    pub(super) fn may_have_rival(&self, hold: &HoldRecord, at: Duration) -> bool {
+        self.may_be_stale(hold, at)
+            && !self
+                .losses_of(hold, at)
+                .all(|loss| self.is_in_time(hold, loss))
+    }
+
     /// True if a data loss explains why a grant's token is not larger than an earlier one.
     pub(super) fn excuses_token(&self, old: &HoldRecord, new: &HoldRecord) -> bool {
         let has_two_primaries = self
@@ -75,12 +83,16 @@ impl Checker<'_> {
         has_two_primaries || is_overtaken || is_clock_behind
     }
 
-    /// Checks that a holder whose lock was certainly erased learns of that in time.
+    /// Checks that a holder whose lock was certainly erased learns of that in time, unless a
+    /// recovery has restored it.
     pub(super) fn check_data_loss_is_noticed(&self, hold: &HoldRecord) -> Breach {
         // A failover may keep the hold, and with a fallback it may be in the database.
         let is_certain = |loss: &DataLoss| {
             self.scenario.store == StoreKind::Redis || loss.cause.kind == FaultKind::DeleteRecord
         };
+        if self.history.restored.contains(&hold.claim) {
+            return None;
+        }
         let loss = self.history.data_losses.iter().find(|loss| {
             hold.granted < loss.period.start && is_certain(loss) && self.includes(loss, hold.lock)
         })?;

@@ -112,7 +112,8 @@ impl Checker<'_> {
             LockKind::Set => is_late || is_revoked || self.may_have_expired(attempt, *at),
             _ => is_revoked && attempt.job.timeout == Some(Duration::ZERO),
         };
-        let is_healthy = self.is_healthy(attempt.job.host, &period);
+        let is_healthy = self.is_healthy(attempt.job.host, &period)
+            && !self.pauses().any(|pause| pause.contains(at));
         (is_healthy && !is_too_short && !is_expected).then(|| (*at, format!("failed: {error}")))
     }
 

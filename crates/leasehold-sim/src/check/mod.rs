@@ -16,6 +16,7 @@ mod leases;
 mod limits;
 mod liveness;
 mod order;
+mod pauses;
 mod phases;
 mod recovery;
 pub(crate) mod safety;

@@ -31,6 +31,8 @@ impl Checker<'_> {
             .filter_map(|fault| Some(fault.from..self.end_of_recovery(attempt, fault)?))
             .collect();
 
+        periods.extend(self.pauses());
+
         if !has_time_for_conflicts(self.scenario) {
             periods.extend(
                 self.contenders(attempt)
@@ -56,6 +58,7 @@ impl Checker<'_> {
             };
             Some(fault.from..self.end_of_recovery(attempt, fault)?.min(end))
         })
+        .chain(self.pauses())
     }
 
     /// When an attempt's requests succeed again. Clients can get around some faults before they end.

@@ -93,13 +93,14 @@ pub(crate) fn on_grant(job: usize, scenario: &Scenario, guard: &Guard) {
         let capacity = history::with(|history| history.max_permits(scenario, now()));
         let same_lock = holds.iter_mut().filter(|hold| hold.record.lock == lock);
         let (mut held, expired): (Vec<_>, Vec<_>) = same_lock.partition(|hold| hold.is_held());
-        // A holder whose lock the store has lost may overlap with others until it can notice that.
+        // A holder whose lock the store has lost may overlap with others until it can notice that,
+        // unless it restores the lock in time.
         // With `replicas=auto`, the replicas have at least the lease with which it started.
         held.retain(|OpenHold { record, .. }| {
             let is_protected = now() < record.deadline && protects_grants(scenario);
             is_protected
                 || !is_excused(scenario, record.job, |checker| {
-                    checker.may_be_stale(record, now())
+                    checker.may_have_rival(record, now())
                 })
         });
         if !LockKind::can_coexist(held.iter().map(|hold| hold.kind), capacity) {

@@ -99,12 +99,17 @@ impl Deployment {
             (["ROLE"], _) => Resp::List(vec![bulk(role)]),
             (["INFO", ..], _) => bulk(format_args!(
                 "redis_version:{version}\r\nrun_id:{:02x}{:02x}{:04x}{}\r\nmaxmemory:0\r\n\
-                 maxmemory_policy:noeviction\r\nconnected_slaves:{}\r\n",
+                 maxmemory_policy:noeviction\r\nconnected_slaves:{}\r\n\
+                 uptime_in_seconds:{}\r\ncmdstat_flushdb:calls={}\r\nsecond_repl_offset:{}\r\n",
                 id.shard,
                 id.index,
                 server.restarts,
                 self.run_id_suffix,
-                self.shards[id.shard].replica_count(id.index)
+                self.shards[id.shard].replica_count(id.index),
+                server.uptime().as_secs(),
+                server.flushes,
+                // All but the first server have begun as replicas.
+                if id.index == 0 { -1 } else { 1 }
             )),
             (["COMMAND", "INFO", names @ ..], _) => {
                 let info = |name: &&str| match *name {
@@ -136,14 +141,16 @@ impl Deployment {
             _ => return self.apply_command(call, args),
         };
 
-        scripts::run(&digest, args, |args| {
+        let reply = scripts::run(&digest, args, |args| {
             match self.redirect(call.server, keys(args), call.is_asking) {
                 Some(_) => {
                     error("ERR Script attempted to access a non local key in a cluster node")
                 }
                 None => self.apply_command(call, args),
             }
-        })
+        });
+        self.record_recovery(call.server, args, &reply);
+        reply
     }
 
     fn apply_command(&mut self, call: &mut CallContext, args: &[String]) -> Resp {
@@ -158,6 +165,10 @@ impl Deployment {
         {
             let count = self.subscriber_count(Some(call.server), channel);
             return Resp::List(vec![bulk(channel), Resp::Int(count)]);
+        }
+        if args[0] == "INFO" {
+            let info = self.execute_info(call.server, &["INFO"]);
+            return info.expect("INFO describes a server");
         }
         self.check_vote(call.server, args);
 

@@ -48,7 +48,10 @@ pub(crate) async fn inject(fault: Fault) {
         FaultKind::DeadConnections | FaultKind::CloseConnections => {
             with(|redis| redis.kill_connections(fault))
         }
-        FaultKind::Flush => with(|redis| redis.flush_keys(id, fault)),
+        FaultKind::Flush => with(|redis| {
+            redis.server_mut(id).flushes += 1;
+            redis.flush_keys(id, fault);
+        }),
         FaultKind::Restart | FaultKind::RestartEmpty => restart(id, fault).await,
         FaultKind::PrimaryKilled | FaultKind::PrimaryVanishes if has_spare_replica => {
             fail_over(id, fault).await;
@@ -68,7 +71,7 @@ async fn restart(id: ServerId, fault: Fault) {
         if fault.kind == FaultKind::RestartEmpty {
             redis.flush_keys(id, fault);
         }
-        redis.server_mut(id).state = ServerState::Running;
+        redis.server_mut(id).start();
     });
 }
 
@@ -202,7 +205,9 @@ impl Deployment {
             self.disconnect(id, false);
         }
         let server = self.server_mut(id);
-        server.state = ServerState::Running;
+        if server.state != ServerState::Running {
+            server.start();
+        }
         server.accepts_writes = false;
         server.keys = Keyspace::default();
     }

@@ -13,6 +13,7 @@ mod connection;
 mod faults;
 mod interruption;
 mod keyspace;
+mod recovery;
 mod resp;
 mod scripts;
 mod shard;

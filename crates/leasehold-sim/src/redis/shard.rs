@@ -25,6 +25,10 @@ pub(super) struct Server {
     pub(super) keys: Keyspace,
     pub(super) scripts: BTreeSet<String>,
     pub(super) restarts: u32,
+    /// `None` if it has run since long before the scenario.
+    pub(super) started_at: Option<Duration>,
+    /// How often it was flushed since then.
+    pub(super) flushes: u32,
     /// True once it has voted in Redlock.
     pub(super) has_voted: bool,
     /// Until this time, a Redlock server must not vote: it may have forgotten a vote that still
@@ -52,6 +56,17 @@ struct ReplicatedWrite {
 }
 
 impl Server {
+    pub(super) fn start(&mut self) {
+        self.state = ServerState::Running;
+        self.started_at = Some(now());
+        self.flushes = 0;
+    }
+
+    pub(super) fn uptime(&self) -> Duration {
+        const OLD: Duration = Duration::from_secs(3600);
+        self.started_at.map_or(OLD + now(), |at| now() - at)
+    }
+
     /// Starts the period after a restart or a flush in which a Redlock server must not vote.
     pub(super) fn start_quarantine(&mut self) {
         if self.has_voted {

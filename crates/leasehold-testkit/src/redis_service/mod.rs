@@ -113,8 +113,13 @@ impl RedisService {
         self.port
     }
 
-    /// The endpoint's URL.
+    /// The URL for tests that are not about a loss of data, which need no pause on a new server.
     pub fn url(&self) -> String {
+        self.plain_url() + "?recovery=off"
+    }
+
+    /// The URL without options.
+    pub fn plain_url(&self) -> String {
         format!("redis://127.0.0.1:{}", self.port)
     }
 

@@ -11,9 +11,10 @@ local call = redis.call
 -- Reserves the tokens of one write, and returns the first, which is the write's number.
 local function next_write(now_us)
   local write = call('INCRBY', COUNTER, TOKENS_PER_WRITE) - TOKENS_PER_WRITE + 1
-  if write >= now_us then return write end
+  -- Raising a low counter would end a recovery. Clients reject such a write's tokens.
+  if write >= now_us or write < MIN_COUNTER then return write end
 
-  -- The counter may have been lost or set back. The clock is ahead of its last value.
+  -- The counter may have been set back. The clock is ahead of its last value.
   call('SET', COUNTER, string.format('%.0f', now_us + TOKENS_PER_WRITE - 1))
   return now_us
 end

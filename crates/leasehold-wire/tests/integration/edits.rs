@@ -5,7 +5,7 @@ use leasehold_core::table::{Edit, EditAction, Record, RecordRequest, Tokens};
 use leasehold_core::{Operation, ReleaseMode, ResourceName};
 use leasehold_testkit::edits::{AGE, BASE, EditCase, cases};
 use leasehold_wire::record::{RecordOutcome, RecordValue, edit};
-use leasehold_wire::{Keys, Reply, Space};
+use leasehold_wire::{Keys, Reply, Space, raise};
 use std::time::Duration;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -64,6 +64,7 @@ fn script_edits_as_the_core_does() {
     let server = Server::start();
     let [mut connection, mut subscriber] = [server.connect(), server.connect()];
     subscriber.send(&["PSUBSCRIBE", "*"]);
+    connection.call(&raise(&keys().counter));
     let mut most_grants = 0;
 
     for case in cases(1000) {

@@ -2,9 +2,10 @@
 
 use crate::support::{Connection, Server};
 use leasehold_core::{ClaimId, ClaimOptions, LeaseTerms, ReleaseMode, ReqNo, ResourceName};
+use leasehold_wire::recovery::MIN_COUNTER;
 use leasehold_wire::{
     Call, ClaimOutcome, Keys, LockView, Push, ReleaseOutcome, RenewOutcome, Reply, Space, claim,
-    inspect, release, renew,
+    inspect, raise, release, renew,
 };
 use std::time::Duration;
 
@@ -40,6 +41,7 @@ impl Lock {
             keys,
             server,
         };
+        lock.connection.call(&raise(&lock.keys.counter));
         lock.set("foreign");
         lock
     }
@@ -396,9 +398,9 @@ fn free_lock_is_granted_despite_many_late_waiters() {
 #[test]
 fn grant_message_has_exact_counter_and_spare_tokens() {
     for counter in [
-        0,
-        9_999_998,
-        9_999_999,
+        MIN_COUNTER,
+        MIN_COUNTER + 9_999_998,
+        MIN_COUNTER + 9_999_999,
         1_699_999_999_999_999,
         (1 << 53) - 3,
     ] {
@@ -452,7 +454,8 @@ fn out_of_memory_rejects_only_new_claims() {
     let mut lock = Lock::held_on(Server::start());
     lock.set(&held_by(1));
     lock.enqueue(2, 1);
-    lock.connection.send(&["SET", &lock.keys.counter, "1"]);
+    lock.connection
+        .send(&["SET", &lock.keys.counter, &MIN_COUNTER.to_string()]);
     lock.connection.send(&["CONFIG", "SET", "maxmemory", "1"]);
 
     let renewal = lock
@@ -462,7 +465,7 @@ fn out_of_memory_rejects_only_new_claims() {
         RenewOutcome::read(&renewal),
         Ok(RenewOutcome::Renewed {
             others_wait: true,
-            tokens: (17, 16)
+            tokens: (MIN_COUNTER + 16, 16)
         })
     );
     assert_eq!(lock.release(1), ReleaseOutcome::Released);

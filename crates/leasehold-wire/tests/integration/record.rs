@@ -5,6 +5,7 @@ use leasehold_core::{ClaimId, ClaimOptions, LeaseTerms, ReleaseMode, ReqNo, Reso
 use leasehold_wire::record::{
     FoundRecord, NewRecord, RecordMessage, RecordOutcome, RecordSwap, RecordValue, create, swap,
 };
+use leasehold_wire::recovery::MIN_COUNTER;
 use leasehold_wire::{
     ClaimOutcome, Keys, Record, ReleaseOutcome, Reply, Space, claim, raise, release,
 };
@@ -222,34 +223,33 @@ fn mutex_holder_writes_record_and_notifies_waiters() {
 }
 
 #[test]
-fn tokens_increase_after_counter_is_lost() {
-    let mut lock = Lock::new();
-    let first = expect_done(lock.create("one\n", ""));
-    lock.connection.send(&["DEL", &lock.keys.counter]);
-    let second = expect_done(lock.swap(first, "two\n", None));
-    lock.connection.send(&["FLUSHALL"]);
-    let third = expect_done(lock.create("one\n", ""));
-    assert!(first < second && second < third, "{first} {second} {third}");
-}
-
-#[test]
-fn each_write_restores_lost_counter() {
+fn each_write_raises_counter_that_was_set_back() {
     let mut lock = Lock::new();
     let counter = lock.keys.counter.clone();
-
-    lock.connection.send(&["DEL", &counter]);
+    let old = MIN_COUNTER.to_string();
     let first = expect_done(lock.create("one\n", ""));
-    assert_eq!(
-        lock.connection.text(&["GET", &counter]),
-        (first + 15).to_string()
-    );
 
-    lock.connection.send(&["DEL", &counter]);
+    lock.connection.send(&["SET", &counter, &old]);
     let second = expect_done(lock.swap(first, "two\n", None));
+
+    assert!(first < second, "{first} {second}");
     assert_eq!(
         lock.connection.text(&["GET", &counter]),
         (second + 15).to_string()
     );
+}
+
+/// The missing counter is the evidence for a recovery.
+#[test]
+fn write_leaves_lost_counter_low() {
+    let mut lock = Lock::new();
+    let counter = lock.keys.counter.clone();
+
+    lock.connection.send(&["FLUSHALL"]);
+    let write = expect_done(lock.create("one\n", ""));
+
+    assert_eq!(write, 1);
+    assert_eq!(lock.connection.text(&["GET", &counter]), "16");
 }
 
 #[test]

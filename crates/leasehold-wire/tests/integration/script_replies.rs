@@ -1,7 +1,7 @@
 //! What the scripts reply, store and publish, for each state in which they can find a lock.
 //!
 //! In the tables, `A` is the claim that makes the request, and `B` is another client's. `H` is a
-//! lock delay of an hour, and `LONG` one that is longer than what is left of the key.
+//! lock delay of an hour, and `LONG` one that is longer than what is left of the key. `T` is the first token.
 
 use crate::support::{Connection, Server, to_text};
 use leasehold_core::ReleaseMode::{Revoke, RevokeNow};
@@ -10,6 +10,7 @@ use leasehold_wire::quorum::{
     Membership, QuorumKeys, VoteRequest, ballots_key, join, quorum_release, quorum_renew,
     quorum_withdraw, vote,
 };
+use leasehold_wire::recovery::MIN_COUNTER;
 use leasehold_wire::{
     Call, Keys, Push, Reply, Space, claim, probe, raise, raise_and_claim, raise_to, release,
     release_batch, release_hot, renew, renew_batch,
@@ -48,19 +49,23 @@ impl Lock {
         let mut subscriber = server.connect();
         subscriber.send(&["PSUBSCRIBE", "*"]);
 
-        Lock {
+        let mut lock = Lock {
             connection: server.connect(),
             subscriber,
             keys: space.keys(&name),
             quorum: QuorumKeys::new(&space, &name),
             space,
             _server: server,
-        }
+        };
+        lock.reset("", "");
+        lock
     }
 
     /// Empties the server, and sets the lock and Redlock's gate for three hours.
     fn reset(&mut self, value: &str, gate: &str) {
         self.connection.send(&["FLUSHALL"]);
+        self.connection
+            .send(&["SET", &self.keys.counter, &MIN_COUNTER.to_string()]);
 
         for (key, text) in [(&self.keys.lock, value), (&self.quorum.gate.lock, gate)] {
             let text = abbreviations().fold(text.to_owned(), |expanded, (short, long)| {
@@ -117,6 +122,7 @@ fn abbreviations() -> impl Iterator<Item = (&'static str, String)> {
     [
         ("A", A.to_string()),
         ("B", B.to_string()),
+        ("T", (MIN_COUNTER + 1).to_string()),
         ("H", "3600000".into()),
         ("LONG", "99999999".into()),
     ]
@@ -240,7 +246,7 @@ fn release_in_each_state() {
     for (value, waiter, mode, expected) in [
         ("", None, PLAIN, "2, free"),
         ("A+", None, PLAIN, "1, free"),
-        ("A+", Some(B), PLAIN, "1, B+0 1h, '', 'granted B 1 1 0'"),
+        ("A+", Some(B), PLAIN, "1, B+0 1h, '', 'granted B 1 T 0'"),
         ("A+", None, KEEP, "1, ~A 1h"),
         ("A+", Some(B), KEEP, "1, ~A 1h, 'again B'"),
         ("A+LONG", None, KEEP, "1, free"),
@@ -461,12 +467,12 @@ fn only_hot_release_notifies_the_waiter_behind_the_new_holder() {
     let hot = release_hot(lock.keys.clone(), A);
     let plain = release(lock.keys.clone(), A, PLAIN);
     let waiters = [B, ClaimId::new(3, 3), ClaimId::new(4, 4)];
-    let granted = "1, B+0 1h, '', 'granted B 1 1 0'";
+    let granted = "1, B+0 1h, '', 'granted B 1 T 0'";
     let notified = format!("{granted}, 'next {}'", waiters[1]);
 
     for (call, waiter_count, permission, expected) in [
         (&hot, 0, "+publish", "6, free"),
-        (&hot, 1, "+publish", "6, B+0 1h, '', 'granted B 1 1 0'"),
+        (&hot, 1, "+publish", "6, B+0 1h, '', 'granted B 1 T 0'"),
         (&plain, 0, "+publish", "1, free"),
         (&plain, 1, "+publish", granted),
         (&hot, 3, "+publish", &notified),
@@ -518,18 +524,40 @@ fn heartbeat_raises_counter_to_clock_and_never_lowers_it() {
         to_text(&clock).parse().unwrap()
     };
 
-    for old in [None, Some(7), Some(1_u64 << 52)] {
+    for old in [MIN_COUNTER, 1 << 52] {
         lock.reset("B+0", "");
-        if let Some(old) = old {
-            lock.connection
-                .send(&["SET", &lock.keys.counter, &old.to_string()]);
-        }
+        lock.connection
+            .send(&["SET", &lock.keys.counter, &old.to_string()]);
 
-        let min = now_us(&mut lock).max(old.unwrap_or(0));
+        let min = now_us(&mut lock).max(old);
         assert_eq!(lock.outcome(&heartbeat), "2, B+0 3h");
         let max = now_us(&mut lock).max(min);
 
         let counter = lock.connection.text(&["GET", &lock.keys.counter]);
         assert!((min..=max).contains(&counter.parse().unwrap()), "{counter}");
     }
+}
+
+#[test]
+fn low_counter_grants_nothing_and_stays_low() {
+    let mut lock = Lock::new();
+    let options = ClaimOptions {
+        no: ReqNo(2),
+        first: false,
+        wait: true,
+        spare: 0,
+    };
+    let heartbeat = raise_and_claim(lock.keys.clone(), B, TERMS, options);
+    let own = ReleaseMode::Own {
+        keep: Duration::ZERO,
+    };
+    lock.reset("A+", "");
+    lock.enqueue(B);
+
+    lock.connection.send(&["SET", &lock.keys.counter, "1"]);
+
+    let call = release(lock.keys.clone(), A, own);
+    assert_eq!(lock.outcome(&call), "1, free, '', 'again B'");
+    assert_eq!(lock.outcome(&heartbeat), "6, free");
+    assert_eq!(lock.connection.text(&["GET", &lock.keys.counter]), "1");
 }

@@ -409,6 +409,7 @@ impl RandomWalk {
             match std::iter::repeat_with(next).find(|push| !matches!(push, Push::AskAgain(_))) {
                 None | Some(Push::AskAgain(_)) => unreachable!("these are skipped"),
                 Some(Push::NextInLine(claim)) => panic!("{claim} is next after a plain release"),
+                Some(Push::Lost(claim)) => panic!("{claim} is displaced without a recovery"),
                 Some(Push::Revoked(claim)) => {
                     assert!(expected.revoked.contains(&claim), "{claim} was not revoked")
                 }

@@ -2,7 +2,7 @@
 
 use super::Client;
 use crate::driver::{self, Driver, DriverParts, EventRouter, Observers};
-use crate::engine::{ClientInfo, Context, Engine};
+use crate::engine::{ClientInfo, Context, Engine, FirstPause};
 use crate::engines::{self, FallbackOptions, fallback::Fallback};
 use crate::error::Error;
 use crate::lock::session::ClientSession;
@@ -30,6 +30,7 @@ pub struct ClientBuilder {
     read_only: bool,
     credentials: Option<Provider>,
     lookups: Option<ClientLookups>,
+    first_pause: FirstPause,
 }
 
 impl ClientBuilder {
@@ -74,6 +75,13 @@ impl ClientBuilder {
         self
     }
 
+    /// Reports to `first_pause` if connecting waits for the store. For the CLI's timeouts.
+    #[doc(hidden)]
+    pub fn first_pause(mut self, first_pause: FirstPause) -> ClientBuilder {
+        self.first_pause = first_pause;
+        self
+    }
+
     /// Restricts the client to inspecting, listing and watching locks. It creates nothing in the
     /// store and needs only read privileges; a store that was never used appears empty. Any other
     /// call fails with [`ErrorKind::Config`](crate::ErrorKind::Config). Default: false.
@@ -91,8 +99,8 @@ impl ClientBuilder {
     ///
     /// # Guarantees
     /// Mutual exclusion holds whichever store each process can reach, as long as neither store
-    /// loses data and neither clock jumps forward. A Redis that restarts empty loses its locks, as
-    /// it does without a fallback.
+    /// loses data and neither clock jumps forward. If Redis loses data, its holders restore their
+    /// locks, as they do without a fallback.
     ///
     /// Tokens increase across both stores and exceed 2^53: store them as a BIGINT, not as a double.
     ///
@@ -231,6 +239,7 @@ impl ClientBuilder {
             client_info,
             events: router.event_sender().with_read_only(self.read_only),
             labels: router.labels.clone(),
+            first_pause: self.first_pause,
         };
         let client_id = context.client;
 

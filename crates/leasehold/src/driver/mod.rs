@@ -273,6 +273,8 @@ impl Driver {
             }
             Event::AskAgain(claim) => self.retry(claim),
             Event::Revoked(claim) => self.handle_input(claim, Input::Revoked),
+            Event::Lost(claim) => self.handle_input(claim, Input::Lost),
+            Event::Restored(claim) => self.handle_input(claim, Input::Restored),
             Event::ServerFailed(claim, server) => {
                 self.report(claim, EventKind::ServerFailed(server))
             }

@@ -33,6 +33,10 @@ pub enum Event {
     AskAgain(ClaimId),
     /// An operator revoked the hold or the queue entry.
     Revoked(ClaimId),
+    /// The store has lost the hold.
+    Lost(ClaimId),
+    /// The store may have lost the hold, and has it again.
+    Restored(ClaimId),
     /// One of several servers failed a request of this claim. The others may have served it.
     ServerFailed(ClaimId, Arc<str>),
     /// The store is down, and the hold only excludes other tasks of this process. This happens only

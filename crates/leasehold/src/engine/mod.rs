@@ -4,6 +4,7 @@
 
 pub(crate) mod changes;
 mod events;
+mod first_pause;
 pub(crate) mod labels;
 pub(crate) mod location;
 mod overload_marks;
@@ -12,6 +13,7 @@ pub(crate) mod usage;
 
 pub(crate) use events::{DeferEvents, Monitoring};
 pub use events::{Event, EventSender, Parked, Symptom};
+pub use first_pause::FirstPause;
 pub(crate) use pending_replies::PendingReplies;
 pub use usage::{ClientUsage, LockUsage, Usage};
 
@@ -71,7 +73,7 @@ pub type Reply = leasehold_core::Reply<Error>;
 /// **No retries.** An engine never resends a request that the store may have executed. It resends
 /// one only after a definite rejection (such as `NOSCRIPT`), before the request's deadline, and if
 /// it has received no later request of the same claim. Otherwise it replies with an error, and the
-/// claim's state machine retries.
+/// claim's state machine retries. Redis also repeats a request whose reply a recovery has outdated.
 ///
 /// **Reconnects.** An engine first fails the pending requests of a broken connection with an error
 /// whose outcome is unknown. It then emits [`Event::AskAgain`] for each claim for which
@@ -495,6 +497,7 @@ pub struct Context {
     /// The labels of single claims. A store describes clients, so each write of the client info
     /// needs those of all open claims, and not only that of its own request.
     pub(crate) labels: Labels,
+    pub(crate) first_pause: FirstPause,
 }
 
 impl Context {
@@ -511,6 +514,7 @@ impl Context {
             client_info,
             events,
             labels: Labels::default(),
+            first_pause: FirstPause::default(),
         }
     }
 }

@@ -96,6 +96,7 @@ impl MemoryStore {
             client_info: info,
             events,
             labels,
+            ..
         } = context;
 
         let mut state = self.state();

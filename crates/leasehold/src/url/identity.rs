@@ -38,10 +38,11 @@ impl Url {
         let start = at.filter(|_| self.has_slashes).map_or(0, |at| at + 1);
         let mut url = self.with_parts(None, &tail[start..]);
 
-        // Clients with and without `replicas` share their locks.
-        let is_replicas = |option: &UrlOption| self.scheme.is_redis() && option.is("replicas");
+        // Clients with and without `replicas` or `recovery` share their locks.
+        let is_protection =
+            |option: &UrlOption| self.scheme.is_redis() && option.is_any(&["replicas", "recovery"]);
         url.options
-            .retain(|it| !it.is_secret() && !is_omitted_tls_option(it) && !is_replicas(it));
+            .retain(|it| !it.is_secret() && !is_omitted_tls_option(it) && !is_protection(it));
         url.with_defaults().text()
     }
 

@@ -19,7 +19,7 @@ pub(super) fn settings_of(url: &Url) -> Vec<&'static str> {
         } else {
             &[]
         };
-        [&["replicas", "prefix", "db"], files, own].concat()
+        [&["replicas", "prefix", "db", "recovery"], files, own].concat()
     };
 
     match url.scheme {
@@ -68,7 +68,7 @@ pub(super) fn is_known_option(option: &UrlOption) -> bool {
         STORE_OPTIONS,
         FOREIGN_OPTIONS,
         &LOGIN_OPTIONS,
-        &["replicas"],
+        &["recovery", "replicas"],
     ];
     lists.iter().any(|names| option.is_any(names))
         || is_tuning_option(option)

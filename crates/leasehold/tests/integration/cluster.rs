@@ -61,8 +61,8 @@ async fn locks_on_every_shard_are_handed_off_and_listed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holders_and_waiters_survive_slot_migration() {
     let cluster = RedisCluster::start(0);
-    let one = Client::connect(&cluster.url()).await.unwrap();
-    let other = Client::connect(&cluster.url()).await.unwrap();
+    let one = Client::connect(&cluster.plain_url()).await.unwrap();
+    let other = Client::connect(&cluster.plain_url()).await.unwrap();
     let names: Vec<String> = (0..60).map(|n| format!("r{n}")).collect();
     // Short, so that the locks are renewed many times while the slots move.
     let ttl = Duration::from_secs(4);
@@ -132,7 +132,7 @@ async fn holders_and_waiters_survive_slot_migration() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn migrating_slot_renews_holds_and_delays_new_locks() {
     let cluster = RedisCluster::start(0);
-    let client = Client::connect(&cluster.url()).await.unwrap();
+    let client = Client::connect(&cluster.plain_url()).await.unwrap();
     let ttl = Duration::from_secs(4);
     // The hash tag puts both locks in the same slot.
     let moving_slot = slot("x");
@@ -165,7 +165,7 @@ async fn dead_shard_does_not_affect_locks_on_other_shards() {
     for node in &cluster.nodes {
         node.query::<()>(&["CONFIG", "SET", "cluster-require-full-coverage", "no"]);
     }
-    let client = Client::connect(&cluster.url()).await.unwrap();
+    let client = Client::connect(&cluster.plain_url()).await.unwrap();
     let ttl = Duration::from_secs(8);
     // The registries of all clients are on one shard, which must stay up.
     let dead = (0..SHARDS)
@@ -220,8 +220,8 @@ async fn dead_shard_does_not_affect_locks_on_other_shards() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiter_is_granted_by_promoted_replica_after_failover() {
     let mut cluster = RedisCluster::start(1);
-    let one = Client::connect(&cluster.url()).await.unwrap();
-    let other = Client::connect(&cluster.url()).await.unwrap();
+    let one = Client::connect(&cluster.plain_url()).await.unwrap();
+    let other = Client::connect(&cluster.plain_url()).await.unwrap();
     let name = cluster.name_on_shard(0, 1);
     let held = acquire(&one, &name).await;
     let lock = other.mutex(&*name).unwrap().ttl(TTL);
@@ -298,7 +298,7 @@ async fn cluster_and_url_errors_name_the_remedy() {
         "{text}"
     );
 
-    let (kind, text) = rejection(format!("{}/3", cluster.url())).await;
+    let (kind, text) = rejection(format!("{}/3", cluster.plain_url())).await;
     assert!(
         kind == ErrorKind::Config && text.contains("no databases"),
         "{text}"
@@ -327,6 +327,7 @@ async fn cluster_and_url_errors_name_the_remedy() {
 #[cfg(feature = "conformance")]
 struct Fixture<'a> {
     cluster: &'a RedisCluster,
+    url: String,
     prefix: String,
     runtime: leasehold::runtime::Runtime,
 }
@@ -342,7 +343,7 @@ impl leasehold::conformance::Store for Fixture<'_> {
         context: leasehold::engine::Context,
     ) -> leasehold::conformance::Pending<'_, std::sync::Arc<dyn leasehold::engine::Engine>> {
         Box::pin(async move {
-            let url = format!("{}?prefix={}", self.cluster.url(), self.prefix);
+            let url = format!("{}&prefix={}", self.url, self.prefix);
             leasehold::engines::open(&url, context).await.unwrap()
         })
     }
@@ -374,8 +375,11 @@ async fn cluster_passes_every_suite() {
 
     stream::iter(leasehold::conformance::SUITES)
         .for_each_concurrent(CONCURRENT_SUITES, |(name, suite)| async move {
+            // Each new prefix begins with a pause, which would be too slow for all suites.
+            let recovery = name.starts_with("exclusion");
             let store = Fixture {
                 cluster,
+                url: format!("{}?recovery={recovery}", cluster.plain_url()),
                 prefix: format!("{name}:"),
                 runtime: leasehold::runtime::Runtime::with_thread("cluster").unwrap(),
             };
@@ -390,7 +394,7 @@ async fn cluster_passes_every_suite() {
 async fn diagnosis_checks_slots_and_each_node() {
     use leasehold::diagnose::{Severity, diagnose};
     let cluster = RedisCluster::start(0);
-    let findings = diagnose(&cluster.url(), None).await.unwrap();
+    let findings = diagnose(&cluster.plain_url(), None).await.unwrap();
     // These servers keep nothing on disk.
     let dangers = findings
         .iter()
@@ -515,7 +519,7 @@ async fn seed_node_without_cluster_state_is_ignored() {
             "unknown-endpoint",
         ]);
     }
-    let url = format!("{},127.0.0.1:{}", cluster.url(), lone_node.port());
+    let url = format!("{},127.0.0.1:{}", cluster.plain_url(), lone_node.port());
 
     for _ in 0..10 {
         let client = Client::connect(&url).await.unwrap();

@@ -133,7 +133,7 @@ async fn locks_move_to_mysql_and_back_when_redis_recovers() {
 
 async fn check_fallback_and_return(database: &str) {
     let mut redis = RedisServer::start();
-    let client = connect(&redis.url(), database).await;
+    let client = connect(&redis.plain_url(), database).await;
     let first = acquire(&client, "a").await;
     assert!(is_from_first(first.token()));
 
@@ -150,7 +150,7 @@ async fn check_fallback_and_return(database: &str) {
     second.release().await.unwrap();
     // A client that starts now does not need the first store.
     assert!(!is_from_first(
-        next_token(&connect(&redis.url(), database).await).await
+        next_token(&connect(&redis.plain_url(), database).await).await
     ));
 
     redis.restart();
@@ -186,7 +186,7 @@ async fn renewed_hold_is_lost_before_other_store_is_used() {
 async fn redis_out_of_memory_counts_as_down() {
     let redis = RedisServer::start();
     let database = PostgresServer::start();
-    let client = connect(&redis.url(), &database.url()).await;
+    let client = connect(&redis.plain_url(), &database.url()).await;
     next_token(&client).await;
 
     redis.query::<String>(&["CONFIG", "SET", "maxmemory", "1"]);
@@ -210,8 +210,8 @@ async fn redis_out_of_memory_counts_as_down() {
 async fn shutdown_during_redis_outage_does_not_delay_fallback() {
     let mut redis = RedisServer::start();
     let database = PostgresServer::start();
-    let holder = connect_long_ttl(&redis.url(), &database.url()).await;
-    let waiter = connect_long_ttl(&redis.url(), &database.url()).await;
+    let holder = connect_long_ttl(&redis.plain_url(), &database.url()).await;
+    let waiter = connect_long_ttl(&redis.plain_url(), &database.url()).await;
     // The release is retried for one TTL, which is longer than the shutdown takes.
     let ttl = Duration::from_secs(10);
     let guard = holder.mutex("a").unwrap().ttl(ttl).acquire().await.unwrap();
@@ -244,12 +244,12 @@ async fn shutdown_during_redis_outage_does_not_delay_fallback() {
 async fn idle_client_detects_redis_outage() {
     let mut redis = RedisServer::start();
     let database = PostgresServer::start();
-    let idle = connect_long_ttl(&redis.url(), &database.url()).await;
+    let idle = connect_long_ttl(&redis.plain_url(), &database.url()).await;
     assert!(is_from_first(next_token(&idle).await));
 
     redis.kill();
 
-    let other = connect_long_ttl(&redis.url(), &database.url()).await;
+    let other = connect_long_ttl(&redis.plain_url(), &database.url()).await;
     assert!(!is_from_first(next_token(&other).await));
 }
 
@@ -287,14 +287,14 @@ async fn short_lived_clients_do_not_flap_between_stores() {
         client.shutdown().await;
         epoch
     };
-    assert_eq!(epoch(&redis.url(), "redis").await, 1);
+    assert_eq!(epoch(&redis.plain_url(), "redis").await, 1);
     for _ in 0..3 {
-        assert_eq!(epoch(&proxy.url(), "redis").await, 2);
-        assert_eq!(epoch(&redis.url(), "redis").await, 2);
+        assert_eq!(epoch(&proxy.plain_url(), "redis").await, 2);
+        assert_eq!(epoch(&redis.plain_url(), "redis").await, 2);
     }
 
     // All clients have shut down, so a different first store is accepted.
-    assert_eq!(epoch(&redis.url(), "another").await, 3);
+    assert_eq!(epoch(&redis.plain_url(), "another").await, 3);
 }
 
 #[tokio::test]
@@ -370,8 +370,8 @@ async fn partitioned_client_fails_without_affecting_others() {
     let redis = RedisServer::start();
     let database = PostgresServer::start();
     let proxy = Proxy::for_port(redis.port());
-    let connected = connect(&redis.url(), &database.url()).await;
-    let cut_off = connect(&proxy.url(), &database.url()).await;
+    let connected = connect(&redis.plain_url(), &database.url()).await;
+    let cut_off = connect(&proxy.plain_url(), &database.url()).await;
     let before = next_token(&connected).await;
     next_token(&cut_off).await;
     proxy.reject_connections(true);
@@ -426,8 +426,8 @@ async fn database_outage_loses_holds_before_access_lease_expires() {
 async fn database_failover_waits_for_old_access_leases() {
     let redis = RedisServer::start();
     let mut database = PostgresServer::start();
-    let client = connect(&redis.url(), &database.url()).await;
-    let other = connect(&redis.url(), &database.url()).await;
+    let client = connect(&redis.plain_url(), &database.url()).await;
+    let other = connect(&redis.plain_url(), &database.url()).await;
     let guard = acquire(&client, "a").await;
 
     database.fail_over();
@@ -480,7 +480,7 @@ async fn incompatible_stores_are_rejected() {
         "1 other clients use redis with memory: all clients must name the same stores"
     );
 
-    let msg = rejection(&redis.url(), "memory:").await;
+    let msg = rejection(&redis.plain_url(), "memory:").await;
     assert_eq!(
         msg,
         "memory cannot stand in for redis: other hosts do not share it"
@@ -491,14 +491,14 @@ async fn incompatible_stores_are_rejected() {
             .contains("only Redis supports a fallback")
     );
     assert!(
-        rejection(&redis.url(), "redis://127.0.0.1:1")
+        rejection(&redis.plain_url(), "redis://127.0.0.1:1")
             .await
             .ends_with("not Redis")
     );
 
     let directory = tempfile::tempdir().unwrap();
     let msg = rejection(
-        &redis.url(),
+        &redis.plain_url(),
         &format!("sqlite:{}/locks.db", directory.path().display()),
     )
     .await;
@@ -511,7 +511,7 @@ async fn incompatible_stores_are_rejected() {
         ("etcd", EtcdServer::start().url()),
         ("zookeeper", ZookeeperServer::start().url()),
     ] {
-        let msg = rejection(&redis.url(), &url).await;
+        let msg = rejection(&redis.plain_url(), &url).await;
         assert!(
             msg.starts_with(&format!(
                 "{store}: this store cannot decide which of two stores is in use"
@@ -572,8 +572,8 @@ async fn sentinel_and_cluster_locks_move_to_database() {
     let mut deployment = Deployment::start(0);
     let mut cluster = RedisCluster::start(0);
     for (url, servers) in [
-        (deployment.url(), &mut deployment.servers),
-        (cluster.url(), &mut cluster.nodes),
+        (deployment.plain_url(), &mut deployment.servers),
+        (cluster.plain_url(), &mut cluster.nodes),
     ] {
         let database = PostgresServer::start();
         let client = connect(&url, &database.url()).await;

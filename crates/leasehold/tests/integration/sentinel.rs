@@ -46,8 +46,8 @@ async fn promote(leader: &Sentinel, replica: &RedisServer) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holder_and_waiter_survive_sentinel_failover() {
     let mut deployment = Deployment::start(2);
-    let one = Client::connect(&deployment.url()).await.unwrap();
-    let other = Client::connect(&deployment.url()).await.unwrap();
+    let one = Client::connect(&deployment.plain_url()).await.unwrap();
+    let other = Client::connect(&deployment.plain_url()).await.unwrap();
     let held = one.mutex("a").unwrap().ttl(TTL).acquire().await.unwrap();
     let lock = other.mutex("a").unwrap().ttl(TTL);
     let waiter = tokio::spawn(async move { lock.acquire().await.unwrap() });
@@ -327,7 +327,7 @@ async fn diagnosis_checks_sentinels_and_primary() {
     use leasehold::diagnose::{Severity, diagnose};
     let deployment = Deployment::start(1);
     deployment.sentinels[2].freeze();
-    let findings = diagnose(&deployment.url(), None).await.unwrap();
+    let findings = diagnose(&deployment.plain_url(), None).await.unwrap();
 
     let severities = |id: &str| {
         findings

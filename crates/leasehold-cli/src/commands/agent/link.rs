@@ -9,7 +9,8 @@ use super::requests::AcquireRequest;
 use super::worker::RecentExits;
 use crate::os::spawn_local;
 use crate::store::Store;
-use leasehold::internal::ClientLookups;
+use crate::store::client::timeout_after_pause;
+use leasehold::internal::{ClientLookups, FirstPause};
 use leasehold::url::Scheme;
 use leasehold::{Client, Error, ErrorKind, Guard};
 use std::cell::{Cell, OnceCell, RefCell};
@@ -17,7 +18,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// The time between connection attempts, regardless of how many requests are waiting.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -102,6 +103,7 @@ pub struct StoreLink {
     connected: OnceCell<ConnectedClient>,
     last_error: RefCell<Option<Error>>,
     lookups: ClientLookups,
+    first_pause: FirstPause,
     is_connecting: Cell<bool>,
     attempt_done: Notify,
     created_at: Instant,
@@ -116,6 +118,7 @@ impl StoreLink {
             connected: OnceCell::new(),
             last_error: RefCell::default(),
             lookups: ClientLookups::default(),
+            first_pause: FirstPause::default(),
             is_connecting: Cell::new(false),
             attempt_done: Notify::new(),
             created_at: Instant::now(),
@@ -185,8 +188,8 @@ impl StoreLink {
             first_limit
         };
 
-        let first = timeout(first_limit, self.try_connect()).await;
-        let mut result = first.unwrap_or_else(|_| Err(self.error()));
+        let first = timeout_after_pause(first_limit, &self.first_pause, self.try_connect()).await;
+        let mut result = first.unwrap_or_else(|| Err(self.error()));
 
         // The result is kept outside of this future, so that the last error survives the timeout.
         let retries = async {
@@ -198,7 +201,8 @@ impl StoreLink {
                 result = self.try_connect().await;
             }
         };
-        let _ = timeout(limit.saturating_sub(started.elapsed()), retries).await;
+        let time_left = limit.saturating_sub(started.elapsed());
+        timeout_after_pause(time_left, &self.first_pause, retries).await;
         result
     }
 
@@ -214,7 +218,8 @@ impl StoreLink {
             .label(label.clone())
             .pid(*pid)
             .program(program.clone())
-            .lookups(self.lookups.clone());
+            .lookups(self.lookups.clone())
+            .first_pause(self.first_pause.clone());
         let (builder, mismatches) = MismatchQueue::attach(builder);
 
         let result = if credentials_id.is_some() {

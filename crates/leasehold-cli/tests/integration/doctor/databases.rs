@@ -152,7 +152,7 @@ fn postgres_without_timeline_is_noted_and_works_as_fallback() {
         "run",
         "a",
         "--url",
-        &env.server.url(),
+        &env.server.plain_url(),
         "--fallback",
         &url,
         "--",

@@ -36,14 +36,15 @@ fn foreign_keys_under_prefix_are_reported_with_remedy() {
     for id in ["redis.names.endless", "redis.names.type"] {
         run_remedy(report.remedy(id));
     }
-    env.server.query("DEL \"leasehold:\\x01token\"");
+    env.server
+        .query("DEL \"leasehold:\\x01token\" \"leasehold:\\x01recovery\"");
     assert_eq!(env.server.keys(), ["leasehold:lent"]);
 
     let report = env.report();
     assert_eq!(report.problems(), ["redis.names.foreign"]);
 
     // The remedy names the store, because the user's shell may have another default.
-    let expected = format!("leasehold inspect --url {} -- lent", env.server.url());
+    let expected = format!("leasehold inspect --url {} -- lent", env.server.plain_url());
     assert_eq!(report.remedy("redis.names.foreign"), expected);
 
     env.server.query("DEL leasehold:lent");
@@ -54,7 +55,7 @@ fn foreign_keys_under_prefix_are_reported_with_remedy() {
     env.server.query("SET data x");
     let report = Report::parse(&doctor_at(
         &env.dir,
-        &format!("{}?prefix=", env.server.url()),
+        &format!("{}?prefix=", env.server.plain_url()),
         &["--json"],
     ));
     assert_eq!(
@@ -105,7 +106,7 @@ fn ten_thousand_foreign_keys_are_checked_quickly() {
     // These keys do not affect another prefix.
     let report = Report::parse(&doctor_at(
         &env.dir,
-        &format!("{}?prefix=app*:", env.server.url()),
+        &format!("{}?prefix=app*:", env.server.plain_url()),
         &["--json"],
     ));
     assert_eq!(

@@ -24,7 +24,7 @@ fn failed_step_is_named_with_server_error() {
     ] {
         let service = RedisService::start(Restriction::NotInScripts(command));
 
-        let report = run_doctor(&service.url());
+        let report = run_doctor(&service.plain_url());
 
         assert_eq!(
             (report.code, field_of(&report, "lock.mutex", "title")),
@@ -43,7 +43,7 @@ fn failed_step_is_named_with_server_error() {
 fn sharded_endpoint_passes_with_suggested_url() {
     let service = RedisService::start(Restriction::OneSlot("CROSSSLOT Keys in request"));
 
-    let sharded = run_doctor(&service.url());
+    let sharded = run_doctor(&service.plain_url());
 
     assert_eq!(
         (sharded.code, sharded.problems()),
@@ -70,7 +70,7 @@ fn sharded_endpoint_passes_with_suggested_url() {
 fn rejected_publish_is_a_warning() {
     let service = RedisService::start(Restriction::NotInScripts("PUBLISH"));
 
-    let report = run_doctor(&service.url());
+    let report = run_doctor(&service.plain_url());
 
     assert_eq!(
         (report.code, report.problems()),

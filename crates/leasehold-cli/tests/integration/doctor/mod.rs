@@ -33,7 +33,7 @@ impl TestEnv {
     }
 
     fn doctor(&self, args: &[&str]) -> Output {
-        doctor_at(&self.dir, &self.server.url(), args)
+        doctor_at(&self.dir, &self.server.plain_url(), args)
     }
 
     fn report(&self) -> Report {
@@ -41,7 +41,7 @@ impl TestEnv {
     }
 
     fn report_as(&self, user: &str) -> Report {
-        let url = self.server.url().replace("//", &format!("//{user}@"));
+        let url = self.server.plain_url().replace("//", &format!("//{user}@"));
         Report::parse(&doctor_at(&self.dir, &url, &["--json"]))
     }
 }

@@ -27,7 +27,9 @@ fn healthy_server_prints_one_line_and_keeps_no_test_keys() {
         verbose.contains("redis.eviction: ") && verbose.contains("host.clock: "),
         "{verbose}"
     );
-    assert_eq!(env.server.keys(), ["leasehold:\u{1}token"]);
+    let mut keys = env.server.keys();
+    keys.sort();
+    assert_eq!(keys, ["leasehold:\u{1}recovery", "leasehold:\u{1}token"]);
 
     let report = env.report();
     assert_eq!(report.json["worst"], "note");
@@ -45,12 +47,12 @@ fn server_in_use_is_healthy_and_holder_is_undisturbed() {
         .dir
         .leasehold(&["run", "a", "--ttl", "5s", "--", "sleep", "8"]);
     let mut holder = env.dir.start_command("holder", {
-        command.env("LEASEHOLD_URL", env.server.url());
+        command.env("LEASEHOLD_URL", env.server.plain_url());
         command
     });
     // The client writes its registry keys shortly after the lock.
-    wait_for("the lock, the token counter and two registry keys", || {
-        (env.server.keys().len() == 4).then_some(())
+    wait_for("the lock, two permanent keys and two registry keys", || {
+        (env.server.keys().len() == 5).then_some(())
     });
 
     while holder.0.try_wait().unwrap().is_none() {

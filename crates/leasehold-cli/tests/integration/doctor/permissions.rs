@@ -118,7 +118,7 @@ fn eviction_persistence_and_each_acl_gap_have_remedies() {
 
     let text = out(&doctor_at(
         &env.dir,
-        &env.server.url().replace("//", "//app:pw@"),
+        &env.server.plain_url().replace("//", "//app:pw@"),
         &[],
     ));
     for line in text
@@ -193,7 +193,10 @@ fn many_missing_permissions_are_reported_together() {
 
     let mut run = env.dir.leasehold(&["run", "a", "--", "true"]);
     let output = run
-        .env("LEASEHOLD_URL", env.server.url().replace("//", "//app:pw@"))
+        .env(
+            "LEASEHOLD_URL",
+            env.server.plain_url().replace("//", "//app:pw@"),
+        )
         .output()
         .unwrap();
     assert_eq!(code(&output), 0, "{output:?}");
@@ -240,7 +243,7 @@ fn checks_run_without_introspection_permissions() {
     let report = env.report_as("app:pw");
     assert_eq!(
         report.problems(),
-        ["redis.rights.comfort"],
+        ["redis.recovery", "redis.rights.comfort"],
         "{}",
         report.json
     );
@@ -266,4 +269,30 @@ fn checks_run_without_introspection_permissions() {
         env.report_as("app:pw").problems(),
         ["redis.eviction", "redis.persistence"]
     );
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+fn each_permission_that_a_recovery_lacks_is_reported_with_remedy() {
+    let env = TestEnv::new(&HEALTHY_CONFIG);
+
+    for (rules, missing) in [
+        ("~leasehold:* &leasehold:* +@all -info", "run_id"),
+        ("~leasehold:* &leasehold:\\x01to:* +@all", "channel"),
+        ("~leasehold:[^\\x01]* ~leasehold:\\x01[^r]* &* +@all", "key"),
+    ] {
+        let rules: Vec<String> = rules.split(' ').map(|rule| format!("\"{rule}\"")).collect();
+        let rules = rules.join(" ");
+        env.server
+            .query(&format!("ACL SETUSER app reset on >pw {rules}"));
+
+        let report = env.report_as("app:pw");
+        let seen = report.check("redis.recovery")["seen"].as_str().unwrap();
+        assert!(seen.contains(missing), "{seen}");
+        assert_eq!(report.severity("redis.recovery"), "warning");
+        assert_eq!(report.severity("lock.mutex"), "ok");
+
+        run_remedy(report.remedy("redis.recovery"));
+        assert_eq!(env.report_as("app:pw").severity("redis.recovery"), "ok");
+    }
 }

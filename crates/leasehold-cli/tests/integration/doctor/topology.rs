@@ -44,7 +44,7 @@ fn replica_and_failover_risks_are_reported() {
             .then_some(())
     });
 
-    let report = Report::parse(&doctor_at(&replica_dir, &replica.url(), &["--json"]));
+    let report = Report::parse(&doctor_at(&replica_dir, &replica.plain_url(), &["--json"]));
     assert_eq!(
         (
             report.code,
@@ -55,15 +55,18 @@ fn replica_and_failover_risks_are_reported() {
     );
     assert_eq!(
         report.remedy("redis.role"),
-        format!("leasehold doctor --url {}", env.server.url())
+        format!("leasehold doctor --url {}", env.server.plain_url())
     );
 
     let with_prefix = Report::parse(&doctor_at(
         &replica_dir,
-        &format!("{}/3?prefix=x", replica.url()),
+        &format!("{}/3?prefix=x", replica.plain_url()),
         &["--json"],
     ));
-    let expected = format!("leasehold doctor --url '{}/3?prefix=x'", env.server.url());
+    let expected = format!(
+        "leasehold doctor --url '{}/3?prefix=x'",
+        env.server.plain_url()
+    );
     assert_eq!(with_prefix.remedy("redis.role"), expected);
 
     let primary = env.report();
@@ -86,7 +89,7 @@ fn replica_and_failover_risks_are_reported() {
         ("?replicas=1", "note", "or add a replica"),
         ("?replicas=auto", "ok", ""),
     ] {
-        let url = env.server.url() + query;
+        let url = env.server.plain_url() + query;
         let report = Report::parse(&doctor_at(&replica_dir, &url, &["--json"]));
 
         let id = "redis.replicas.wait";

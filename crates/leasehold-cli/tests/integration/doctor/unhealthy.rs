@@ -69,7 +69,7 @@ fn doctor_exits_if_server_freezes_during_checks() {
     for pause_ms in [5, 40, 120, 250] {
         let mut command = env.dir.leasehold(&["doctor"]);
         let mut doctor = env.dir.start_command("doctor", {
-            command.env("LEASEHOLD_URL", env.server.url());
+            command.env("LEASEHOLD_URL", env.server.plain_url());
             command
         });
         std::thread::sleep(Duration::from_millis(pause_ms));
@@ -146,7 +146,7 @@ fn semaphore_is_not_reported_as_foreign_key() {
         "60",
     ];
     let mut command = env.dir.leasehold(&args);
-    command.env("LEASEHOLD_URL", env.server.url());
+    command.env("LEASEHOLD_URL", env.server.plain_url());
     let mut holder = env.dir.start_command("holder", command);
     wait_for("the lock", || {
         env.server

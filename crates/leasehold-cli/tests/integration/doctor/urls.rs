@@ -16,7 +16,7 @@ fn checks_use_database_and_prefix_of_url() {
     let report_for = |suffix: &str| {
         Report::parse(&doctor_at(
             &env.dir,
-            &format!("{}{suffix}", env.server.url()),
+            &format!("{}{suffix}", env.server.plain_url()),
             &["--json"],
         ))
     };
@@ -36,7 +36,7 @@ fn checks_use_database_and_prefix_of_url() {
     assert_eq!(
         code(&doctor_at(
             &env.dir,
-            &format!("{}/99", env.server.url()),
+            &format!("{}/99", env.server.plain_url()),
             &[]
         )),
         64
@@ -46,7 +46,7 @@ fn checks_use_database_and_prefix_of_url() {
         .query("ACL SETUSER app on >pw ~app\\*:* &app\\*:* +@all -select");
     let url = format!(
         "{}/3?prefix=app*:",
-        env.server.url().replace("//", "//app:pw@")
+        env.server.plain_url().replace("//", "//app:pw@")
     );
     let rejected = doctor_at(&env.dir, &url, &[]);
     assert!(
@@ -68,7 +68,7 @@ fn wrong_password_exits_77_and_is_never_printed() {
     let doctor_as = |user: &str| {
         doctor_at(
             &env.dir,
-            &env.server.url().replace("//", &format!("//{user}@")),
+            &env.server.plain_url().replace("//", &format!("//{user}@")),
             &["--json"],
         )
     };
@@ -103,7 +103,7 @@ fn wrong_password_exits_77_and_is_never_printed() {
     let good = doctor_as(":right");
     let verbose = doctor_at(
         &env.dir,
-        &env.server.url().replace("//", "//:right@"),
+        &env.server.plain_url().replace("//", "//:right@"),
         &["-v"],
     );
 

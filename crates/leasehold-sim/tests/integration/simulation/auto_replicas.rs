@@ -90,6 +90,7 @@ fn default_fails_the_checks_of_auto() {
         let mut broken = Vec::new();
         for mut scenario in lossy_failovers(store, kind) {
             scenario.control = Some(Control::IgnoredDurability);
+            scenario.has_recovery = false;
 
             let violations = run(&scenario).violations;
 

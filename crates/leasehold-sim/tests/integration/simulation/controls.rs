@@ -47,12 +47,11 @@ fn flush_excuses_no_later_hold() {
 
 #[test]
 fn flush_excuses_two_holders_only_until_next_renewal() {
-    let scenario = with_fault(
-        scenario_of([mutex(1, 90), mutex(14, 1)]),
-        FaultKind::Flush,
-        2,
-        0,
-    );
+    let scenario = Scenario {
+        has_recovery: false,
+        ..scenario_of([mutex(1, 90), mutex(14, 1)])
+    };
+    let scenario = with_fault(scenario, FaultKind::Flush, 2, 0);
 
     assert!(is_caught_in(
         &scenario,
@@ -63,12 +62,11 @@ fn flush_excuses_two_holders_only_until_next_renewal() {
 
 #[test]
 fn flush_excuses_no_lower_token() {
-    let scenario = with_fault(
-        scenario_of([mutex(1, 5), mutex(2, 1)]),
-        FaultKind::Flush,
-        3,
-        0,
-    );
+    let scenario = Scenario {
+        has_recovery: false,
+        ..scenario_of([mutex(1, 5), mutex(2, 1)])
+    };
+    let scenario = with_fault(scenario, FaultKind::Flush, 3, 0);
 
     assert!(is_caught_in(
         &scenario,
@@ -214,13 +212,17 @@ fn scenario_for(control: Control, guarantee: Guarantee) -> Scenario {
         (Control::DiscardedLateRenewal, _) => busy_scenario(StoreKind::Cluster, SECOND * 10),
         (Control::DeadlineFromWrongRequest, _) => delayed_extension(),
         (Control::DeadlineFromOlderRequest, _) => extension_ended_just_before_grant(),
+        (Control::NoRecovery, _) => with_fault(long_hold(), FaultKind::Flush, 19, 0),
+        (Control::RestoreOutsideRecovery, _) => {
+            with_fault(scenario_of([mutex(1, 90)]), FaultKind::DeleteRecord, 5, 0)
+        }
         (Control::OverlongLease, _) => scenario_of([crashing, mutex(5, 1)]),
         (_, Guarantee::ArrivalOrder) => scenario_of((1..9).map(|at| mutex(at, 9))),
         (_, Guarantee::TokensRise) => Scenario {
             store: StoreKind::Database,
             ..scenario_of((1..9).map(|at| mutex(at, 0)))
         },
-        (_, Guarantee::DataLossIsNoticed) => with_fault(long_hold(), FaultKind::Flush, 5, 0),
+        (_, Guarantee::DataLossIsNoticed) => with_fault(long_hold(), FaultKind::DeleteRecord, 5, 0),
         (_, Guarantee::HolderSurvivesOutage) => {
             with_fault(long_hold(), FaultKind::Partition, 5, 15)
         }

@@ -15,6 +15,7 @@ mod long_queues;
 mod overloaded_locks;
 mod pacing;
 mod planned_failover;
+mod recoveries;
 mod redis;
 mod standbys;
 mod workloads;

@@ -13,8 +13,10 @@ fn sentinel(seed: u32) -> Scenario {
     }
 }
 
+/// A recovery would restore the locks that the delay of requests has failed to protect.
 fn planned_failover(seed: u32) -> Scenario {
     let mut scenario = sentinel(seed);
+    scenario.has_recovery = false;
     let start = SECOND + MS * 37 * seed;
     scenario.faults = vec![Fault::new(FaultKind::PlannedFailover, start, MS * 1100)];
     scenario
@@ -39,6 +41,26 @@ fn locks_acquired_during_failover_are_kept() {
         let attempts = run_checked(&scenario).attempts;
 
         assert!(attempts.iter().all(|attempt| attempt.is_release_confirmed));
+    }
+}
+
+#[test]
+fn recovery_adds_two_seconds_to_a_failover() {
+    for (seed, kind) in (0..).zip(KINDS) {
+        let mut scenario = planned_failover(seed);
+        scenario.has_recovery = true;
+        let order = |number: u32| Job {
+            lock: number as usize,
+            ..Job::new(kind, MS * 100 * number, SECOND * 15)
+        };
+        scenario.add_host(Host::default(), (0..30).map(order));
+
+        let attempts = run_checked(&scenario).attempts;
+
+        for attempt in attempts {
+            assert!(attempt.is_release_confirmed, "{attempt:?}");
+            assert!(attempt.granted().unwrap() < SECOND * 5, "{attempt:?}");
+        }
     }
 }
 

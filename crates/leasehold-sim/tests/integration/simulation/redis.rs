@@ -201,6 +201,7 @@ fn only_durable_lock_survives_lossy_failover() {
     ] {
         for is_durable in [true, false] {
             let mut scenario = Scenario::new(store, MS * 5);
+            scenario.has_recovery = false;
             let options = LockOptions {
                 is_durable,
                 ..LockOptions::default()

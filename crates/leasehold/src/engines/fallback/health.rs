@@ -10,7 +10,7 @@
 
 use super::{Shared, State};
 use crate::engine::{Operation, Reply, Request};
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorCause, ErrorKind};
 use leasehold_core::access::WhichStore;
 use leasehold_core::{
     ClaimId, ClaimOptions, Instant, LeaseTerms, ReleaseMode, ReqNo, RequestError, ResourceName,
@@ -168,7 +168,7 @@ impl Shared {
         }
 
         let claim = ClaimId::new(client, self.runtime().random());
-        // The claim never queues, so the two durations of a queue entry (`place_…`) do not matter.
+        // The claim never queues, so the two durations of a queue entry do not matter.
         let terms = LeaseTerms {
             ttl: PROBE_TIMEOUT,
             lock_delay: Duration::ZERO,
@@ -232,6 +232,12 @@ impl Shared {
             // A server that is out of memory still deletes keys, so a release proves nothing.
             Reply::Release(Ok(_)) => return,
             Reply::Release(Err(error)) => Err(error),
+        };
+
+        // Switching stores would end the protection that this pause gives to the holders.
+        let outcome = match outcome {
+            Err(error) if error.has_cause(ErrorCause::Recovering) => Ok(()),
+            outcome => outcome,
         };
 
         let now = self.runtime().now();

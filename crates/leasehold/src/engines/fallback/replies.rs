@@ -53,6 +53,8 @@ impl Shared {
             }
             Event::AskAgain(claim)
             | Event::Revoked(claim)
+            | Event::Lost(claim)
+            | Event::Restored(claim)
             | Event::ServerFailed(claim, _)
             | Event::Unprotected(claim) => {
                 // Drop an event from the store that does not have this claim.

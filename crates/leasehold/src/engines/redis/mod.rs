@@ -19,6 +19,7 @@ use leasehold_core::{ClaimId, Instant, ResourceName};
 use lock::NAME;
 use lock::events::NodeEventInbox;
 use lock::locks::Locks;
+use lock::restorable::Recovery;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -79,46 +80,35 @@ impl RedisEngine {
     pub(crate) async fn connect(
         url: &Url,
         credentials: CredentialSource,
-        context: Context,
+        mut context: Context,
     ) -> Result<Arc<RedisEngine>, Error> {
         let with_name = |error: Error| error.with_engine(NAME);
 
         // The servers pass their events to the locks through this inbox, since the locks are
-        // created after them. `|_| false` below means that no event is intercepted on the way.
+        // created after them.
         let inbox = NodeEventInbox::default();
-        let permits_context = context.clone();
-        let (space, servers) = if url.scheme == Scheme::RedisCluster {
-            let seeds = Cluster::parse_url(url, &credentials).map_err(with_name)?;
-            let space = seeds[0].space.clone();
-            let client = inbox.client_context(&space, &context, |_| false);
-            (space, Servers::Cluster(Cluster::new(seeds, client)))
-        } else {
-            let target = Target::parse(url, &credentials).map_err(with_name)?;
-            let read_only = context.events.is_read_only();
-            let target = Target {
-                read_only,
-                may_batch: true,
-                url: Some(url.clone()),
-                ..target
-            };
+        let servers = new_servers(url, &credentials, &context, &inbox).map_err(with_name)?;
+        let space = servers.target().space.clone();
 
-            let client = inbox.client_context(&target.space, &context, |_| false);
-            (
-                target.space.clone(),
-                Servers::One(Node::new(target, client)),
-            )
-        };
+        let recovery = servers.target().recovery.as_ref().map(|_| {
+            let gated = inbox.gated(&context.events);
+            Recovery::new(std::mem::replace(&mut context.events, gated))
+        });
 
         // Dropping the engine stops the background tasks, even if this future is dropped.
         let engine = Arc::new(RedisEngine {
-            locks: Locks::new(space, servers, context, &inbox),
+            locks: Locks::new(space, servers, context.clone(), &inbox),
         });
-        lock::permits::start(&engine.locks, &permits_context);
+        if let Some(recovery) = recovery {
+            engine.locks.recovery.get_or_init(|| recovery);
+        }
+        lock::permits::start(&engine.locks, &context);
         // Count holds for monitors. The registry writer publishes the counts with this client's
         // claims.
         engine.locks.events.monitoring().usage.enable();
 
         engine.locks.servers.connect().await.map_err(with_name)?;
+        engine.locks.await_first_pause(&context.first_pause).await;
         engine
             .locks
             .runtime
@@ -136,6 +126,41 @@ impl RedisEngine {
             .expect("connect sets the permits engine")
             .engine
     }
+}
+
+fn new_servers(
+    url: &Url,
+    credentials: &CredentialSource,
+    context: &Context,
+    inbox: &NodeEventInbox,
+) -> Result<Servers, Error> {
+    let read_only = context.events.is_read_only();
+    let with_recovery = |target: Target| Target {
+        recovery: target.recovery.filter(|_| !read_only),
+        ..target
+    };
+    // No event is intercepted on its way to the locks.
+    let client = |target: &Target| inbox.client_context(&target.space, context, |_| false);
+
+    if url.scheme == Scheme::RedisCluster {
+        let seeds = Cluster::parse_url(url, credentials)?;
+        let client = client(&seeds[0]);
+        let seeds = seeds.into_iter().map(with_recovery).collect();
+        return Ok(Servers::Cluster(Cluster::new(seeds, client)));
+    }
+
+    let target = Target {
+        read_only,
+        may_batch: true,
+        url: Some(url.clone()),
+        ..with_recovery(Target::parse(url, credentials)?)
+    };
+    if let Some(tracker) = &target.recovery {
+        tracker.set_keys(target.space.recovery(target.db));
+    }
+
+    let client = client(&target);
+    Ok(Servers::One(Node::new(target, client)))
 }
 
 impl fmt::Debug for RedisEngine {
@@ -163,14 +188,17 @@ impl Engine for RedisEngine {
             permits: true,
             push,
             durability: true,
-            confirmation: self.locks.servers.confirmation(),
+            confirmation: self.locks.servers.target().replicas,
             one_token_order,
             ..with_queue
         }
     }
 
     fn send(&self, request: Request) -> Option<Reply> {
-        self.locks.send(request)
+        match self.locks.recovery.get() {
+            Some(recovery) => recovery.send(&self.locks, request),
+            None => self.locks.send(request),
+        }
     }
 
     fn shard_of(&self, resource: &ResourceName) -> u64 {
@@ -188,6 +216,9 @@ impl Engine for RedisEngine {
     }
 
     fn forget(&self, claim: ClaimId) {
+        if let Some(recovery) = self.locks.recovery.get() {
+            recovery.forget(claim);
+        }
         self.permits().forget(claim);
         // The claim must also leave the *registry*, the hash that shows this client's claims to
         // `list`.

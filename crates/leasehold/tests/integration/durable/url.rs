@@ -12,7 +12,7 @@ use tokio::time::sleep;
 const LONG_TTL: Duration = Duration::from_secs(600);
 
 async fn connect(server: &RedisServer, replicas: &str) -> Client {
-    let url = format!("{}?replicas={replicas}", server.url());
+    let url = format!("{}?replicas={replicas}", server.plain_url());
     Client::connect(&url).await.unwrap()
 }
 
@@ -234,7 +234,7 @@ async fn cluster_warns_only_of_shards_that_lose_a_replica() {
     }
     cluster.nodes[SHARDS].kill();
     await_replication_state(&cluster.nodes[0], "connected_slaves:0").await;
-    let url = format!("{}?replicas=auto", cluster.url());
+    let url = format!("{}?replicas=auto", cluster.plain_url());
     let client = Client::connect(&url).await.unwrap();
     let lock_each_shard = async |cluster: &RedisCluster, number| {
         for shard in (0..SHARDS).rev() {
@@ -437,7 +437,7 @@ async fn forbidden_command_is_a_clear_error() {
 #[tokio::test]
 async fn option_is_never_ignored() {
     let server = RedisServer::start();
-    let url = server.url();
+    let url = server.plain_url();
     let address = format!("127.0.0.1:{}", server.port());
     let with_fallback = Client::builder().fallback(leasehold::Fallback::LocalUnsafe);
 
@@ -473,7 +473,7 @@ async fn zero_is_off_with_redlock_and_a_fallback() {
 
     for zero in ["0", "%220%22"] {
         let redlock = format!("redlock://{}?replicas={zero}", hosts.join(","));
-        let single = format!("{}?replicas={zero}", servers[0].url());
+        let single = format!("{}?replicas={zero}", servers[0].plain_url());
         let with_fallback = Client::builder().fallback(leasehold::Fallback::LocalUnsafe);
 
         Client::connect(&redlock).await.unwrap();

@@ -12,6 +12,7 @@ mod outages;
 mod permissions;
 mod queue;
 mod races;
+mod recovery;
 mod requests;
 mod runtimes;
 mod server_checks;

@@ -55,7 +55,7 @@ async fn hand_off_works_with_any_name_and_prefix() {
 
     for prefix in ["leasehold:", "", "app:", "{app}:"] {
         let url = format!(
-            "{}?prefix={}",
+            "{}&prefix={}",
             server.url(),
             prefix.replace('{', "%7B").replace('}', "%7D")
         );

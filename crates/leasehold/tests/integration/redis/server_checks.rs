@@ -89,7 +89,7 @@ async fn closed_port_and_wrong_database_fail_at_connect() {
     );
 
     let server = RedisServer::start();
-    let error = Client::try_open(&format!("{}/99", server.url()))
+    let error = Client::try_open(&format!("{}/99", server.plain_url()))
         .await
         .err()
         .unwrap();

@@ -68,7 +68,7 @@ async fn sharded_endpoint_error_suggests_working_url() {
 
         let (kind, message) = open_error(&service.url()).await;
 
-        let url = format!("{}?prefix={{leasehold}}:", service.url());
+        let url = format!("{}?prefix={{leasehold}}:", service.plain_url());
         assert_eq!(kind, ErrorKind::Unsupported, "{message}");
         assert!(
             message.contains(&format!("use the URL '{url}'")),
@@ -109,7 +109,7 @@ async fn proxy_that_ignores_hash_tags_is_rejected() {
         has_hash_tags: false,
     });
 
-    let (_, message) = open_error(&format!("{}?prefix={{app}}:", service.url())).await;
+    let (_, message) = open_error(&format!("{}?prefix={{app}}:", service.plain_url())).await;
 
     assert!(message.contains("ignores the hash tag"), "{message}");
 }
@@ -259,7 +259,8 @@ async fn dragonfly_and_garnet_get_only_what_is_safe_there() {
 async fn batches_work_behind_sharded_endpoint() {
     for restriction in SHARDED {
         let service = RedisService::start(restriction);
-        let client = redis_client::Client::open(&format!("{}?prefix={{a}}:", service.url())).await;
+        let client =
+            redis_client::Client::open(&format!("{}?prefix={{a}}:", service.plain_url())).await;
 
         let replies = client
             .release_together(&client.hold_together(8).await)
@@ -314,6 +315,14 @@ async fn every_script_runs_on_lua_5_4() {
     let client = Client::connect(&services[0].url()).await.unwrap();
     let _permit = client.semaphore("c", 2).unwrap().acquire().await.unwrap();
     assert_eq!(client.resize("c", 3).await.unwrap(), Some(2));
+
+    let client = Client::connect(&services[0].plain_url()).await.unwrap();
+    let _hold = client.mutex("d").unwrap().acquire().await.unwrap();
+    let _permit = client.semaphore("e", 2).unwrap().acquire().await.unwrap();
+    services[0].shards[0].query::<()>(&["FLUSHALL"]);
+    let rival = Client::connect(&services[0].plain_url()).await.unwrap();
+    assert_eq!(rival.inspect("d").await.unwrap().holders.len(), 1);
+    assert_eq!(rival.inspect("e").await.unwrap().holders.len(), 1);
 
     for script in leasehold_wire::scripts() {
         assert!(services[0].has_executed(script.source), "{}", script.name);

@@ -3,12 +3,12 @@
 //! Only Linux's epoll tells in which order two sockets became readable.
 #![cfg(target_os = "linux")]
 
-use crate::support::redis::RedisServer;
+use crate::support::redis::{RedisServer, call_script};
 use crate::support::redis_client::{Client, NO_COOLDOWN, eventually, long_terms, name};
 use leasehold::ClaimId;
 use leasehold::engine::Operation;
 use leasehold_core::{ClaimOptions, ReleaseReply, RenewReply, ReqNo};
-use leasehold_wire::{Call, Space, claim, release};
+use leasehold_wire::{Call, Space, claim, raise, release};
 use rustix::event::{PollFd, PollFlags, epoll, poll};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -33,6 +33,7 @@ impl RawClient {
         raw.read_until("modules");
         raw.send(&["SUBSCRIBE", &space().channel(client)]);
         raw.read_until("subscribe");
+        call_script(server, &raise(space().counter()));
         raw
     }
 
@@ -215,7 +216,7 @@ async fn renewal_finds_queue_and_counter_for_any_name_and_prefix() {
 
     for prefix in ["leasehold:", "", "app:", "{app}:"] {
         let url = format!(
-            "{}?prefix={}",
+            "{}&prefix={}",
             server.url(),
             prefix.replace('{', "%7B").replace('}', "%7D")
         );

@@ -108,7 +108,13 @@ impl RedisCluster {
         }
     }
 
+    /// The URL for tests that are not about a loss of data, which need no pause on a new server.
     pub fn url(&self) -> String {
+        self.plain_url() + "?recovery=off"
+    }
+
+    /// The URL without options.
+    pub fn plain_url(&self) -> String {
         let hosts: Vec<String> = self.nodes[..2]
             .iter()
             .map(|node| format!("127.0.0.1:{}", node.port()))

@@ -76,12 +76,13 @@ pub fn count(counts: &HashMap<String, u64>, command: &str) -> u64 {
     counts.get(command).copied().unwrap_or(0)
 }
 
-/// Returns all keys except the token counter and the client registry.
+/// Returns all keys except the permanent ones and the client registry.
 pub fn residue(server: &RedisServer) -> Vec<String> {
     let space = Space::new(Space::DEFAULT_PREFIX).unwrap();
     let clients = space.clients();
     let keys: Vec<String> = server.query(&["KEYS", "*"]);
+    let permanent = [space.counter().to_owned(), space.recovery(0).state];
     let is_metadata =
-        |key: &String| *key == space.counter() || key.starts_with(clients.trim_end_matches('s'));
+        |key: &String| permanent.contains(key) || key.starts_with(clients.trim_end_matches('s'));
     keys.into_iter().filter(|key| !is_metadata(key)).collect()
 }

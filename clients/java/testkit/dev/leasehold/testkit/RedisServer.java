@@ -57,7 +57,7 @@ public record RedisServer(Process process, int port) implements AutoCloseable {
     return "redis://127.0.0.1:" + port;
   }
 
-  /** Deletes all locks, as a failover to a lagging replica does. */
+  /** Deletes all locks. Their holders restore them, unless their URL has {@code recovery=off}. */
   public void flush() {
     send("FLUSHALL");
   }

@@ -13,6 +13,7 @@ use crate::finding::text::format_duration;
 use futures_util::future::join_all;
 use leasehold_core::Instant;
 use leasehold_wire::Reply;
+use leasehold_wire::recovery::MIN_COUNTER;
 use std::time::Duration;
 
 /// The largest difference in clock rates that the library tolerates, in parts per million.
@@ -291,6 +292,15 @@ pub(super) fn check_counter(
             None => return Some(misused(format!("{name} is not a number"))),
         },
     };
+
+    if counter < MIN_COUNTER.into() {
+        let detail = "the next client raises the counter, once holders have restored their locks";
+        return Some(Finding::ok(
+            id,
+            "tokens begin at the server's clock",
+            detail,
+        ));
+    }
 
     let skew = counter - reading.server_us;
     let detail = format!(

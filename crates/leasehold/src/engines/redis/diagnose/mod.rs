@@ -4,6 +4,7 @@ mod clock;
 mod keys;
 mod network;
 mod permissions;
+mod recovery;
 mod replication;
 mod server;
 mod storage;
@@ -107,6 +108,7 @@ async fn all_checks(server: &Server) -> Result<Vec<Finding>, Error> {
     let (push, replies) = network::check_push(server).await?;
     readings.extend(clock::read_clock(server, conn).await?);
     let denials = permissions::probe_all(server, &replies).await?;
+    let recovery = recovery::check(server).await?;
     let keys = keys::run_checks(server).await?;
     let slow = network::check_slowlog(server).await?;
 
@@ -123,6 +125,7 @@ async fn all_checks(server: &Server) -> Result<Vec<Finding>, Error> {
 
     let mut findings = replication::run_checks(server);
     findings.extend(storage::run_checks(server));
+    findings.push(recovery);
     findings.extend(storage::check_writes(server, denials.write_result.as_ref()));
     findings.extend(clock::run_checks(server, &readings));
     findings.extend(replica_clocks);

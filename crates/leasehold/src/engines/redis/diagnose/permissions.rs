@@ -254,7 +254,7 @@ fn consequence(purpose: Purpose) -> (&'static str, Severity, &'static str) {
         Optional => (
             "redis.rights.comfort",
             Severity::Warning,
-            "locks stay safe; but without INFO there is no warning about the eviction policy, without EVAL and SCRIPT LOAD locks stop when the \
+            "locks work; but without INFO there is no warning about the eviction policy, without EVAL and SCRIPT LOAD locks stop when the \
             server loses its scripts, and without CLIENT SETNAME connections have no name",
         ),
     }
@@ -412,7 +412,7 @@ fn report_untried(server: &Server, denials: &Denials) -> Option<Finding> {
     )
 }
 
-fn acl_command(server: &Server, rules: impl IntoIterator<Item = String>) -> String {
+pub(super) fn acl_command(server: &Server, rules: impl IntoIterator<Item = String>) -> String {
     let head = ["ACL".to_owned(), "SETUSER".into(), server.user.clone()];
     server.cli_command(head.into_iter().chain(rules))
 }

@@ -131,8 +131,8 @@ fn check_persistence(server: &Server) -> Option<Finding> {
         ));
     }
 
-    let impact = "two may hold the lock after a restart: locks are granted again, and old holders are notified at their next renewal, up to a third of \
-    their TTL later. Tokens keep rising unless the server's clock goes back";
+    let impact = "two may hold the lock after a restart, unless its holder restores it (see redis.recovery). No holder restores a reservation or a \
+    cooldown. Tokens keep rising unless the server's clock goes back";
     let finding = match server.config("save") {
         Some("") => Finding::danger(
             id,
@@ -175,9 +175,9 @@ fn check_fsync(server: &Server) -> Option<Finding> {
     let finding = match mode {
         "always" => return Some(Finding::ok(id, "a grant is on disk before it is reported", detail)),
         "everysec" => Finding::note(id, "a crash may forget the last two seconds of grants", detail)
-            .means("two may hold the lock after a crash of the server, if it was granted in the two seconds before, until the next renewal"),
+            .means("two may hold the lock after a crash of the server, if it was granted in the two seconds before, unless its holder restores it"),
         _ => Finding::warning(id, "a crash of the host may forget the last half minute of grants", detail)
-            .means("two may hold the lock after a crash of the server's host, if it was granted since the system last wrote, until the next renewal"),
+            .means("two may hold the lock after a crash of the server's host, if it was granted since the system last wrote, unless its holder restores it"),
     };
 
     let cost = "the writes of every application wait for the disk, and the server exits if it cannot write there";

@@ -336,6 +336,20 @@ impl Locks {
         });
     }
 
+    /// Handles a claim script that has found a low counter, and so has done nothing.
+    fn raise_and_resend(self: &Arc<Locks>, script: Script) {
+        let locks = Arc::clone(self);
+
+        self.runtime.spawn(async move {
+            let Script { request, conn, .. } = &script;
+            let raised = locks.raise_counter(conn, &request.resource, request.deadline);
+            match raised.await {
+                Ok(()) => locks.run(script, SendKind::Resend, false),
+                Err(error) => locks.fail_claim(script.request, script.conn, error),
+            }
+        });
+    }
+
     fn finish_claim(
         self: &Arc<Locks>,
         request: Request,
@@ -402,6 +416,7 @@ fn on_claim_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
     let reply = match reply.and_then(|reply| Ok(ClaimOutcome::read(&reply)?)) {
         // The script removes a limited number of expired queue entries per call.
         Ok(ClaimOutcome::Again) => return locks.run(script, SendKind::Resend, false),
+        Ok(ClaimOutcome::LowCounter) => return locks.raise_and_resend(script),
         Ok(ClaimOutcome::Granted { counter, spare }) => {
             let resource = &script.request.resource;
             let token = locks.accept_tokens(resource, counter, 1 + spare, script.seen_token);
@@ -417,6 +432,7 @@ fn on_claim_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
             locks
                 .claims()
                 .set_seen_token(script.request.claim, script.seen_token);
+            locks.note_blocker(script.request.claim, &holder);
             locks.poll_unless_notified(&script.request, &holder);
             Ok(ClaimReply::Queued(to_blocker(&holder)))
         }

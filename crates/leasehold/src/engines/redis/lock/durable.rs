@@ -12,7 +12,7 @@ use crate::engines::redis::transport::node::Node;
 use crate::engines::redis::transport::servers::Servers;
 use crate::error::Error;
 use leasehold_core::{Confirmation, ResourceName};
-use leasehold_wire::{Call, RenewOutcome, Reply, raise, raise_to, renew};
+use leasehold_wire::{Call, RenewOutcome, Reply, renew};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
@@ -50,7 +50,7 @@ impl Locks {
     ) {
         // `WAIT` needs a preceding write. Raising the token counter to the server's clock always
         // writes, and is harmless.
-        let raise = raise(&self.keys(&request).counter);
+        let raise = self.raise_call(&request.resource, 0);
         self.confirm(
             request,
             vec![raise],
@@ -63,7 +63,7 @@ impl Locks {
         // After a failover, the new primary may have the same claim, but a counter below the token
         // that the old primary gave it.
         let seen = self.seen_token(&request.resource);
-        let raise = raise_to(&self.keys(&request).counter, seen);
+        let raise = self.raise_call(&request.resource, seen);
         self.confirm(request, vec![call, raise], on_done);
     }
 

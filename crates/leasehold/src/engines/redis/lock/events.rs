@@ -7,9 +7,9 @@
 use super::locks::Locks;
 use super::notifications::Notifications;
 use super::pause::DelayedRequests;
-use super::tokens::CounterBounds;
 use crate::engine::location::MISSING_FALLBACK_WARNING;
-use crate::engine::{Context, Event};
+use crate::engine::{Context, Event, EventSender};
+use crate::engines::redis::transport::counter_raises::CounterBounds;
 use crate::engines::redis::transport::node::{ClientContext, NodeEvent, Subscriber};
 use crate::engines::redis::transport::servers::Servers;
 use crate::runtime::{CallerRuntime, Unpoisoned};
@@ -47,11 +47,27 @@ impl NodeEventInbox {
             subscriber: Subscriber {
                 channel,
                 listener: Arc::new(listener),
+                hears_roll_call: false,
             },
             caller_runtime: CallerRuntime::current(),
             has_connected: Arc::default(),
             topology_stale: Arc::default(),
         }
+    }
+
+    /// Returns a sender whose events pass the gate of the recovery on their way to `events`.
+    pub(crate) fn gated(&self, events: &EventSender) -> EventSender {
+        let inbox = self.clone();
+        let direct = events.clone();
+
+        events.redirected(move |event| {
+            if let Some(locks) = inbox.0.get().and_then(Weak::upgrade)
+                && let Some(recovery) = locks.recovery.get()
+            {
+                return recovery.on_event(&locks, event);
+            }
+            direct.send(event);
+        })
     }
 }
 
@@ -68,6 +84,7 @@ impl Locks {
             client_info,
             events,
             labels,
+            ..
         } = context;
 
         // A Cluster has a token counter in each slot.
@@ -100,6 +117,7 @@ impl Locks {
             expiries: Mutex::default(),
             closing: AtomicBool::new(false),
             permits: OnceLock::new(),
+            recovery: OnceLock::new(),
         });
 
         inbox.0.get_or_init(|| Arc::downgrade(&locks));
@@ -115,8 +133,11 @@ impl Locks {
         // The handshake has raised the token counter to this value. It becomes the *floor*: a
         // smaller token comes from a server that has lost data, and is rejected.
         if let Some(counter) = handshake.counter {
-            self.counters[0].floor.fetch_max(counter, Ordering::AcqRel);
+            self.bounds_of(None)
+                .floor
+                .fetch_max(counter, Ordering::AcqRel);
         }
+        self.watch_for_recoveries(&node);
         self.notifications.on_connect(handshake.subscribed);
         *self.warnings.locked() = handshake.warnings;
         self.has_fallback_clients

@@ -15,10 +15,11 @@ use super::pause::DelayedRequests;
 use super::permits::Permits;
 use super::release::Fanout;
 use super::replica_loss::ReplicaLoss;
-use super::tokens::CounterBounds;
+use super::restorable::Recovery;
 use crate::engine::labels::Labels;
 use crate::engine::{EventSender, Operation, Reply, Request, map_error};
 use crate::engines::redis::transport::connection::{Connection, NoReply, OnReply, Values};
+use crate::engines::redis::transport::counter_raises::CounterBounds;
 use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::node::IO_TIMEOUT;
 use crate::engines::redis::transport::script::{eval_cmd, single_reply};
@@ -70,6 +71,8 @@ pub(crate) struct Locks {
     pub(crate) closing: AtomicBool,
     /// The engine for locks with several permits. Not set on the members of a Redlock quorum.
     pub(crate) permits: OnceLock<Permits>,
+    /// Not set if this client takes no part in recoveries.
+    pub(crate) recovery: OnceLock<Recovery>,
 }
 
 /// A script call on behalf of a request.

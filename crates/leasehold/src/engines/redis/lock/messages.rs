@@ -14,6 +14,7 @@ impl Locks {
     pub(crate) fn handle_message(self: &Arc<Locks>, payload: &[u8]) {
         match Push::read(payload) {
             Some(Push::Revoked(claim)) => self.events.send(Event::Revoked(claim)),
+            Some(Push::Lost(claim)) => self.events.send(Event::Lost(claim)),
             // A claim for a semaphore or a read-write lock waited behind a mutex, and now has its
             // turn. It holds its permits only once its next request has written the lock's record.
             Some(Push::Granted { claim, .. }) if self.has_permits(claim) => {

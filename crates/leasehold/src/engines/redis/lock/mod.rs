@@ -13,11 +13,13 @@ pub(super) mod messages;
 pub(super) mod notifications;
 mod pause;
 pub(super) mod permits;
+mod recovery;
 pub(super) mod redirects;
 pub(super) mod registry;
 pub(super) mod release;
 mod renew;
 mod replica_loss;
+pub(super) mod restorable;
 pub(super) mod tokens;
 pub(super) mod tracking;
 

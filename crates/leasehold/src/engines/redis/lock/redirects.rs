@@ -79,6 +79,11 @@ impl Locks {
             return;
         }
 
+        // During a recovery, the counter shows holders whether the server has known their tokens.
+        if self.is_paused(resource) {
+            return conn.counter_raises().forget_slot(self.slot(resource));
+        }
+
         // Send the source, since the server may not have the script cached.
         let raise = eval_cmd(&raise(&self.space.keys(resource).counter), true);
         let locks = Arc::clone(self);

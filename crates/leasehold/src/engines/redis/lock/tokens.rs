@@ -4,35 +4,45 @@
 //! server's time in microseconds. That puts it above the tokens from before the loss, unless the
 //! clock went back. A client also remembers the tokens that it has seen, and rejects a grant whose
 //! token is not larger.
+//!
+//! A raise erases the evidence of a loss. So a client with [recoveries](super::recovery) raises only
+//! through their script, or leaves a low counter as it is.
 
 use super::locks::Locks;
 use crate::engines::redis::transport::connection::Connection;
+use crate::engines::redis::transport::counter_raises::CounterBounds;
 use crate::engines::redis::transport::node::IO_TIMEOUT;
-use crate::engines::redis::transport::script::eval_cmd;
+use crate::engines::redis::transport::recovery::RecoveryTracker;
+use crate::engines::redis::transport::script::{eval_cmd, single_reply};
 use crate::engines::redis::transport::servers::Servers;
 use crate::error::Error;
 use leasehold_core::{Block, Instant, ResourceName, Token};
-use leasehold_wire::{Call, counter, raise, raise_to};
+use leasehold_wire::{Call, counter, raise, raise_to, raise_unless_low};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How long a connection's claims may rely on its last raise of the counter.
 const RAISE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a client knows about one token counter.
-#[derive(Debug, Default)]
-pub(crate) struct CounterBounds {
-    /// The smallest valid token. A smaller one comes from a store that has lost the counter. Zero
-    /// until the counter has been raised.
-    pub(crate) floor: AtomicU64,
-    /// The largest token that the client has received.
-    seen: AtomicU64,
-}
-
 impl Locks {
     pub(crate) fn counter_bounds(&self, resource: &ResourceName) -> &CounterBounds {
-        &self.counters[usize::from(self.slot(resource).unwrap_or(0))]
+        self.bounds_of(self.slot(resource))
+    }
+
+    pub(super) fn bounds_of(&self, slot: Option<u16>) -> &CounterBounds {
+        // Handshakes need the bounds of a single server's counter, so its tracker has them.
+        match self.single_tracker() {
+            Some(tracker) => &tracker.counter,
+            None => &self.counters[usize::from(slot.unwrap_or(0))],
+        }
+    }
+
+    fn single_tracker(&self) -> Option<&Arc<RecoveryTracker>> {
+        match &self.servers {
+            Servers::One(node) => node.target.recovery.as_ref(),
+            Servers::Cluster(_) => None,
+        }
     }
 
     /// The largest token so far. The tokens of a request that is sent now must be larger.
@@ -91,20 +101,48 @@ impl Locks {
             return;
         }
 
-        // Send the script's source, since such a replica may not have it cached. The reply is not
-        // needed: if this request fails, so does the claim that follows it.
-        let raise = eval_cmd(&raise(self.space.counter()), true);
-        let _ = conn.send(&[raise], now + IO_TIMEOUT, Box::new(drop));
+        let tracker = self.single_tracker().filter(|tracker| !tracker.is_denied());
+        let call = tracker.and_then(|tracker| tracker.open_call());
+        let call = call.unwrap_or_else(|| raise(self.space.counter()));
+
+        // If this request fails, so does the claim that follows it.
+        let tracker = tracker.cloned();
+        let on_reply = Box::new(move |values| {
+            if let (Some(tracker), Ok(reply)) = (tracker, single_reply(values, "EVAL")) {
+                let _ = tracker.on_open_reply(&reply);
+            }
+        });
+
+        // Send the script's source, since such a replica may not have it cached.
+        let _ = conn.send(&[eval_cmd(&call, true)], now + IO_TIMEOUT, on_reply);
+    }
+
+    /// Returns a call that always writes, and raises a lock's counter to at least `minimum`.
+    pub(super) fn raise_call(&self, resource: &ResourceName, minimum: u64) -> Call {
+        let counter = self.space.counter_of(resource);
+        match self.tracked_node(resource) {
+            Some(_) => raise_unless_low(&counter, minimum),
+            None => raise_to(&counter, minimum),
+        }
     }
 
     /// Raises the token counter to the server's clock and past the tokens that this client has seen,
-    /// and the floor to the counter. Fails if the clock is behind the previous floor.
+    /// and the floor to the counter. Fails if the clock is behind the previous floor, or if a
+    /// recovery is open.
     pub(crate) async fn raise_counter(
         &self,
         conn: &Arc<Connection>,
         resource: &ResourceName,
         deadline: Instant,
     ) -> Result<(), Error> {
+        if let Some(server) = self.tracked_node(resource) {
+            self.check_recovery(&server).await?;
+            // That has raised a single server's counter, but not that of a slot.
+            if self.single_tracker().is_some() && !server.tracker.is_denied() {
+                return Ok(());
+            }
+        }
+
         // Read these before sending. By the time of the reply, they may reflect a later request.
         let bounds = self.counter_bounds(resource);
         let floor = bounds.floor.load(Ordering::Acquire);
@@ -112,15 +150,7 @@ impl Locks {
 
         let key = self.space.keys(resource).counter;
         let counter = self.call_raise(conn, &raise(&key), deadline).await?;
-
-        // The script returns at least the server's time, so a counter below the previous floor
-        // means that this clock went back.
-        if counter < floor {
-            let skew = Duration::from_micros(floor - counter);
-            return Err(Error::unavailable(format!(
-                "the store's clock went back by {skew:?}, so fencing tokens would decrease"
-            )));
-        }
+        check_clock(counter, floor)?;
 
         // A new primary's clock may be slightly behind the old one's.
         if counter < seen {
@@ -143,4 +173,17 @@ impl Locks {
             .and_then(|reply| Ok(counter(reply)?))
             .map_err(|error| error.into_error(&self.space))
     }
+}
+
+/// A raise returns at least the server's time, so a counter below the previous floor means that
+/// this clock went back.
+pub(super) fn check_clock(counter: u64, floor: u64) -> Result<(), Error> {
+    if counter >= floor {
+        return Ok(());
+    }
+
+    let skew = Duration::from_micros(floor - counter);
+    Err(Error::unavailable(format!(
+        "the store's clock went back by {skew:?}, so fencing tokens would decrease"
+    )))
 }

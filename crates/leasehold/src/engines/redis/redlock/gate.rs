@@ -8,10 +8,11 @@ use super::Quorum;
 use super::member::eval_on;
 use crate::engine::{Event, Request};
 use crate::engines::redis::transport::node::NodeEvent;
+use crate::engines::redis::transport::script::eval_cmd;
 use crate::error::Error;
 use leasehold_core::{ClaimId, ClaimOptions, Instant, ReleaseMode, RequestError, ResourceName};
 use leasehold_wire::quorum::{QuorumKeys, gate_claim};
-use leasehold_wire::{ClaimOutcome, Push, ReleaseOutcome, release, slot};
+use leasehold_wire::{ClaimOutcome, Push, ReleaseOutcome, raise, release, slot};
 use std::time::Duration;
 
 /// How long after one server reported a release the others may still be about to receive it.
@@ -131,6 +132,12 @@ impl Quorum {
             .await
             .and_then(|reply| Ok(ClaimOutcome::read(&reply)?));
         let is_granted = match reply.map_err(|error| error.into_error(&self.space)) {
+            // The server was flushed. It orders claims again once it has a counter.
+            Ok(ClaimOutcome::LowCounter) => {
+                let raise = eval_cmd(&raise(self.space.counter()), true);
+                drop(conn.request(&[raise], self.cleanup_deadline(request)));
+                true
+            }
             Ok(reply) => matches!(reply, ClaimOutcome::Granted { .. }),
             // The server cannot write, for example because its memory is full, so it orders no
             // claims. The other servers can still grant the lock, so continue as if the claim held

@@ -169,11 +169,12 @@ pub(super) async fn refresh(quorum: &Arc<Quorum>, grace: Duration) -> Duration {
         for ((member, action), status) in quorum.members.iter().zip(&actions).zip(&statuses) {
             if let (Action::Write(new), Some(Ok(status))) = (action, status) {
                 // A server that loses its data can only rejoin by its name, so the names must be
-                // stored before all servers vote. Only a new quorum may take them from the URL.
-                let names = match new.state {
-                    MemberState::New => member_addrs(quorum),
-                    _ => stored_names(&statuses, &new.quorum),
-                };
+                // stored before all servers vote. Only a new quorum, or one that no server
+                // remembers, may take them from the URL.
+                let mut names = stored_names(&statuses, &new.quorum);
+                if new.state == MemberState::New || names.is_empty() {
+                    names = member_addrs(quorum);
+                }
                 write_names(member, status, &new.quorum, names).await;
 
                 let deadline = quorum.runtime.now() + REPLY_TIMEOUT;
@@ -505,5 +506,13 @@ fn plan(quorum: &Quorum, statuses: &[Option<Result<Status, Error>>]) -> Vec<Acti
         .iter()
         .map(|status| status.as_ref()?.as_ref().ok().cloned())
         .collect();
-    plan_all(&member_addrs(quorum), quorum.max_ttl, &available)
+
+    let addrs = member_addrs(quorum);
+    let Some(earlier) = &quorum.earlier else {
+        return plan_all(&addrs, quorum.max_ttl, &available, None);
+    };
+    let mut earlier = earlier.locked();
+    let mut actions = plan_all(&addrs, quorum.max_ttl, &available, earlier.record.as_ref());
+    earlier.update(&mut actions, quorum.runtime.now());
+    actions
 }

@@ -8,6 +8,7 @@
 //! A *ballot* is the number of a voting round, and becomes the fencing token. Clients draw ballots
 //! from the servers' clocks, in µs.
 
+use leasehold_core::Instant;
 use leasehold_core::quorum::majority;
 use leasehold_wire::quorum::{MemberState, Membership};
 use std::collections::BTreeSet;
@@ -49,12 +50,49 @@ pub(super) enum Action {
     Unknown,
 }
 
+/// The quorum under which this client has last seen a server vote. If all servers lose their
+/// records, only this shows that they are not new.
+#[derive(Debug, Default)]
+pub(super) struct EarlierQuorum {
+    pub(super) record: Option<Membership>,
+    /// Until when its leases may last, if other clients have replaced it with a new quorum.
+    leases_end_at: Option<Instant>,
+}
+
+impl EarlierQuorum {
+    /// Remembers the quorum that votes. While the leases of a replaced one may last, none does.
+    pub(super) fn update(&mut self, actions: &mut [Action], now: Instant) {
+        for action in actions {
+            let Action::Votes(record) = action else {
+                continue;
+            };
+            if let Some(earlier) = self.record.replace(record.clone())
+                && earlier.quorum != record.quorum
+            {
+                self.leases_end_at = Some(now + quarantine(earlier.max_ttl));
+            }
+
+            if let Some(end) = self.leases_end_at.filter(|end| now < *end) {
+                *action = Action::Wait(end.since(now));
+            }
+        }
+    }
+}
+
+/// The longest lease, plus 1 % for the drift between two clocks, plus a second for the rounding of
+/// a server's clock.
+fn quarantine(max_ttl: Duration) -> Duration {
+    max_ttl + max_ttl / 100 + Duration::from_secs(1)
+}
+
 /// Decides the action for each server. A quorum is created in two phases: all servers get a
-/// non-voting record, then all vote. So while none votes, a server without a record is new.
+/// non-voting record, then all vote. So while none votes, a server without a record is new, unless
+/// this client has seen an `earlier` quorum.
 pub(super) fn plan_all(
     addrs: &[&str],
     max_ttl: Duration,
     statuses: &[Option<Status>],
+    earlier: Option<&Membership>,
 ) -> Vec<Action> {
     let in_use = || {
         let records = statuses
@@ -126,7 +164,7 @@ pub(super) fn plan_all(
             ));
         }
 
-        match active {
+        match active.or(earlier) {
             Some(quorum) => {
                 let nodes = addrs.len();
                 let active = ActiveQuorum {
@@ -233,9 +271,7 @@ impl ActiveQuorum<'_> {
             ..active.clone()
         };
 
-        // The longest lease, plus 1 % for the drift between two clocks, plus a second for the
-        // rounding of a server's clock.
-        let quarantine = max_ttl + max_ttl / 100 + Duration::from_secs(1);
+        let quarantine = quarantine(max_ttl);
         // A server's clock is often set just after it starts. With these ranks, a minority of wrong
         // clocks can neither start a quarantine too early nor end it too early. A majority of the
         // clocks is at or before `start_us`, and a majority is at or after `now_us`.
@@ -248,11 +284,16 @@ impl ActiveQuorum<'_> {
             Some(Membership {
                 state: MemberState::New,
                 run,
+                quorum,
                 ..
-            }) if *run == status.run => Action::Write(with_state(MemberState::Votes(0))),
-            Some(record) if record.quorum != active.quorum => Action::Reject(format!(
-                "{addr} belongs to another quorum than the other servers in the URL"
-            )),
+            }) if *run == status.run && *quorum == active.quorum => {
+                Action::Write(with_state(MemberState::Votes(0)))
+            }
+            Some(record) if record.quorum != active.quorum && record.state != MemberState::New => {
+                Action::Reject(format!(
+                    "{addr} belongs to another quorum than the other servers in the URL"
+                ))
+            }
             Some(record)
                 if record.run == status.run && matches!(record.state, MemberState::Votes(_)) =>
             {
@@ -314,7 +355,7 @@ mod tests {
         }
 
         fn plan(&self) -> Vec<Action> {
-            plan_all(&ADDRS, MAX_TTL, &self.0)
+            plan_all(&ADDRS, MAX_TTL, &self.0, None)
         }
 
         fn set_names(&mut self, names: &str) {
@@ -356,6 +397,37 @@ mod tests {
             servers.set_names("a b c");
             servers
         }
+    }
+
+    #[test]
+    fn client_that_knew_the_quorum_quarantines_empty_servers() {
+        let earlier = Servers::created().0[0].take().unwrap().record;
+
+        let actions = plan_all(&ADDRS, MAX_TTL, &Servers::new().0, earlier.as_ref());
+
+        for action in actions {
+            let Action::Write(Membership { state, .. }) = action else {
+                panic!("{action:?}");
+            };
+            assert!(matches!(state, MemberState::Quarantined(_)), "{state:?}");
+        }
+    }
+
+    #[test]
+    fn client_that_knew_a_replaced_quorum_waits_for_its_leases() {
+        let votes = Servers::created().plan();
+        let mut earlier = EarlierQuorum::default();
+        let start = Instant::from_nanos(0);
+        earlier.update(&mut votes.clone(), start);
+        earlier.record.as_mut().unwrap().quorum = "replaced".to_owned();
+
+        let mut during = votes.clone();
+        earlier.update(&mut during, start);
+        let mut after = votes.clone();
+        earlier.update(&mut after, start + quarantine(MAX_TTL));
+
+        assert_eq!(during, vec![Action::Wait(quarantine(MAX_TTL)); 3]);
+        assert_eq!(after, votes);
     }
 
     #[test]

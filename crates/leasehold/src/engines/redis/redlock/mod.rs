@@ -40,6 +40,7 @@ use leasehold_core::quorum::{Ballots, majority};
 use leasehold_core::{ClaimId, Instant, PermitRequest, ReqNo, ResourceName, Token};
 use leasehold_wire::{HoldState, Space};
 use member::Member;
+use membership_plan::EarlierQuorum;
 use rustc_hash::FxHashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -85,6 +86,8 @@ struct Quorum {
     members_changed: Arc<Notify>,
     /// True once the list of members that the servers store includes every server in the URL.
     all_known: AtomicBool,
+    /// `None` with `recovery=off`.
+    earlier: Option<Mutex<EarlierQuorum>>,
     closed: AtomicBool,
 }
 
@@ -380,6 +383,7 @@ impl Quorum {
             targets, max_ttl, ..
         } = config;
         let space = targets[0].space.clone();
+        let remembers_quorum = targets[0].recovery.is_some();
 
         Arc::new_cyclic(|quorum: &Weak<Quorum>| {
             let new_member = |target: Target| {
@@ -394,6 +398,7 @@ impl Quorum {
                 let space = target.space.clone();
                 let target = Target {
                     read_only: context.events.is_read_only(),
+                    recovery: None,
                     ..target
                 };
                 let node = Node::new(target, inbox.client_context(&space, context, listener));
@@ -417,6 +422,7 @@ impl Quorum {
                 pending_releases: Arc::default(),
                 members_changed: Arc::default(),
                 all_known: AtomicBool::new(false),
+                earlier: remembers_quorum.then(Mutex::default),
                 closed: AtomicBool::new(false),
             }
         })

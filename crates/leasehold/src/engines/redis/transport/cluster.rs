@@ -25,6 +25,7 @@ use leasehold_core::Instant;
 use leasehold_wire::{Reply, SlotRange, slot};
 use redis::cmd;
 use rustc_hash::FxHashMap;
+use std::cmp::Reverse;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -351,6 +352,7 @@ impl Cluster {
         let seed = &self.seeds[0];
         let target = Target {
             address: seed.address.with_host(host, port),
+            recovery: seed.recovery.as_ref().map(|_| Arc::default()),
             ..seed.clone()
         };
         let node = Node::new(target, self.client.clone());
@@ -359,13 +361,25 @@ impl Cluster {
     }
 
     /// Replaces the slot map with one that a node reported. Returns the new nodes.
-    fn apply_slots(&self, ranges: Vec<SlotRange>) -> Vec<Arc<Node>> {
+    fn apply_slots(&self, mut ranges: Vec<SlotRange>) -> Vec<Arc<Node>> {
         let mut added = Vec::new();
         let mut map = self.map.locked();
         let mut owners = SlotOwners::new();
 
+        // All clients must choose the same keys for a node's recoveries: those of its last range.
+        ranges.sort_by_key(|range| Reverse(range.slots));
+        let mut has_keys: Vec<Arc<Node>> = Vec::new();
+
         for SlotRange { slots, host, port } in ranges {
             let (node, is_new) = self.add_node(&mut map, host.unwrap_or_default(), port);
+            if let Some(tracker) = &node.target.recovery
+                && !has_keys.iter().any(|other| Arc::ptr_eq(other, &node))
+                && let Some(keys) = node.target.space.node_recovery(slots.0, slots.1)
+            {
+                tracker.set_keys(keys);
+                has_keys.push(Arc::clone(&node));
+            }
+
             owners.assign(slots, Arc::clone(&node));
             added.extend(is_new.then_some(node));
         }

@@ -1,5 +1,6 @@
 //! Reads a server's address, credentials and options from a Redis URL.
 
+use super::recovery::RecoveryTracker;
 use super::sentinel::Sentinels;
 use crate::engine::Confirmation;
 use crate::error::Error;
@@ -85,6 +86,8 @@ pub(crate) struct Target {
     /// The key prefix, from which all names of keys and channels are built.
     pub(crate) space: Space,
     pub(crate) replicas: Confirmation,
+    /// `None` if this client takes no part in recoveries. Clones of the target share it.
+    pub(crate) recovery: Option<Arc<RecoveryTracker>>,
     pub(crate) in_cluster: bool,
     /// True if requests for different locks may share a command. False for the nodes of a Cluster
     /// and the servers of Redlock.
@@ -158,6 +161,8 @@ impl Target {
 
         let prefix = settings.get("prefix").unwrap_or(Space::DEFAULT_PREFIX);
         let space = Space::new(prefix);
+        // An empty prefix is shared with other libraries, whose locks leave no trace in the counter.
+        let has_recovery = parse_recovery(settings)? && !prefix.is_empty();
 
         Ok(Target {
             address,
@@ -167,6 +172,7 @@ impl Target {
             db: parse_database(settings, database)?,
             space: space.map_err(|error| Error::config(error.to_string()))?,
             replicas: parse_replicas(settings)?,
+            recovery: has_recovery.then(Arc::default),
             in_cluster: false,
             may_batch: false,
             read_only: false,
@@ -341,6 +347,15 @@ fn parse_replicas(settings: &Settings<'_>) -> Result<Confirmation, Error> {
         Ok(0) => Ok(Confirmation::None),
         Ok(count) => Ok(Confirmation::Replicas(count)),
         Err(_) => Err(settings.invalid("replicas", "auto, or a number from 0 to 255")),
+    }
+}
+
+pub(crate) fn parse_recovery(settings: &Settings<'_>) -> Result<bool, Error> {
+    let text = settings.get("recovery").unwrap_or("on");
+    match &*text.trim_matches([' ', '"', '\'']).to_ascii_lowercase() {
+        "on" | "true" | "1" => Ok(true),
+        "off" | "false" | "0" => Ok(false),
+        _ => Err(settings.invalid("recovery", "on or off")),
     }
 }
 

@@ -7,7 +7,18 @@ use crate::runtime::Unpoisoned;
 use leasehold_core::Instant;
 use rustc_hash::FxHashSet;
 use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
+
+/// What a client knows about one token counter.
+#[derive(Debug, Default)]
+pub(crate) struct CounterBounds {
+    /// The smallest valid token. A smaller one comes from a store that has lost the counter. Zero
+    /// until the counter has been raised.
+    pub(crate) floor: AtomicU64,
+    /// The largest token that the client has received.
+    pub(crate) seen: AtomicU64,
+}
 
 pub(crate) struct CounterRaises {
     used_slots: Mutex<FxHashSet<Option<u16>>>,

@@ -1,8 +1,8 @@
 //! The handshake of a connection: login, protocol, scripts, token counter and subscription.
 //!
 //! To *raise* the token counter is to set it to at least the server's time in microseconds. Doing
-//! so on connecting keeps fencing tokens increasing after the server has lost data. The
-//! subscription is to this client's own channel, on which it is notified of grants.
+//! so on connecting keeps fencing tokens increasing after the server has lost data, or opens a
+//! recovery. The subscription is to this client's own channel, on which it is notified of grants.
 
 use super::config::Target;
 use super::connection::{Connection, DeadlineWatch, OnPush};
@@ -10,21 +10,24 @@ use super::errors::CommandError;
 use super::fallback_clients::FallbackClients;
 use super::features::{DeleteIfEqual, Product, ServerFeatures};
 use super::node::{NodeEvent, Subscriber};
+use super::recovery::is_denial;
 use super::script::{eval_cmd, to_replies};
 use super::{shards, socket};
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
 use crate::runtime::Runtime;
 use leasehold_core::Instant;
+use leasehold_wire::recovery::{MIN_COUNTER, Phase, roll_call};
 use leasehold_wire::{Call, Reply, counter, probe, raise, scripts, slot};
 use redis::{Cmd, PushInfo, PushKind, Value, cmd};
 use std::io;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 
 pub(crate) struct Handshake {
-    /// The token counter, raised to the server's clock. `None` for a read-only client, and on a
-    /// Cluster, which has a counter in each slot.
+    /// The token counter, raised to the server's clock. `None` for a read-only client, during a
+    /// recovery, and on a Cluster, which has a counter in each slot.
     pub(crate) counter: Option<u64>,
     /// True if grants can be pushed.
     pub(crate) subscribed: bool,
@@ -49,9 +52,14 @@ pub(crate) async fn open(
     deadline: Instant,
 ) -> Result<(Arc<Connection>, Handshake), Error> {
     let listener = subscriber.map(|subscriber| Arc::clone(&subscriber.listener));
+    let tracker = target.recovery.clone();
     let on_push: OnPush = Arc::new(move |push| {
-        if let (Some(listener), Some(message)) = (&listener, message_payload(push)) {
-            listener(NodeEvent::Message(message));
+        let (Some(listener), Some(message)) = (&listener, message_payload(push)) else {
+            return;
+        };
+        match (&tracker, roll_call(&message)) {
+            (Some(tracker), Some(id)) => tracker.on_roll_call(id),
+            _ => listener(NodeEvent::Message(message)),
         }
     });
 
@@ -270,19 +278,23 @@ impl Handshaker<'_> {
         let product = Product::detect(|field| in_hello(field).or(in_info(field)).is_some());
         let is_cluster_node = in_hello("mode").is_some_and(|mode| mode == "cluster");
 
+        // Subscribe first, so that a recovery is either found below or announced.
+        let can_subscribe = hello.is_some() && product != Product::Garnet;
+        let subscribed = match subscriber {
+            Some(subscriber) if can_subscribe => self.subscribe(subscriber).await?,
+            _ => false,
+        };
+        if let Some(subscriber) = subscriber {
+            self.notify_tracker(subscriber, in_info("run_id"));
+        }
+
         // Raising the counter also detects a proxy that spreads the keys over shards. That fails
         // the handshake, so a batch never has keys on several shards.
         let should_raise = !self.target.in_cluster && !self.target.read_only;
         let counter = if should_raise {
-            Some(self.raise_counter().await?)
+            self.raise_counter().await?
         } else {
             None
-        };
-
-        let can_subscribe = hello.is_some() && product != Product::Garnet;
-        let subscribed = match subscriber {
-            Some(subscriber) if can_subscribe => self.subscribe(&subscriber.channel).await?,
-            _ => false,
         };
 
         // Only a database that was once used with a fallback pays for this round trip.
@@ -442,29 +454,56 @@ impl Handshaker<'_> {
     ///
     /// Each *probe* is a script that reads the counter back, with a different first key. A proxy
     /// with several shards routes some of them to a shard that lacks the raised value.
-    async fn raise_counter(&self) -> Result<u64, CommandError> {
-        let space = &self.target.space;
-        let calls: Vec<Call> = [raise(space.counter())]
-            .into_iter()
-            .chain(probe::shards(space))
-            .collect();
-        let mut probes = self.eval_all(&calls).await?;
+    ///
+    /// Returns the counter, or `None` during a recovery.
+    async fn raise_counter(&self) -> Result<Option<u64>, CommandError> {
+        let probes: Vec<Call> = probe::shards(&self.target.space).collect();
+        let (mut phase, replies) = self.raise_before(&probes).await?;
 
-        let raised = match probes.remove(0) {
-            rejection @ Reply::Error(..) => {
-                return Err(CommandError::rejected(rejection, calls[0].script.name));
+        // A proxy may reorder a pipeline, or a recovery may have opened or closed in between. So
+        // retry the probes once the counter is known to be written.
+        if shards::check_probes(replies, &counter_range(phase)).is_err() {
+            (phase, _) = self.raise_before(&[]).await?;
+            let mut replies = self.eval_all(&probes).await?;
+
+            // Another client may have closed the recovery just now.
+            let is_outdated = shards::check_probes(replies.clone(), &counter_range(phase)).is_err();
+            if is_outdated && matches!(phase, Phase::Open(_)) {
+                (phase, replies) = self.raise_before(&probes).await?;
             }
-            reply => counter(reply)?,
-        };
-
-        if shards::check_probes(probes, raised).is_ok() {
-            return Ok(raised);
+            shards::check_probes(replies, &counter_range(phase))?;
         }
 
-        // A proxy may reorder a pipeline, or a flush may have happened in between. So retry the
-        // probes once the counter is known to be written.
-        let second = counter(self.eval_all(&calls[..1]).await?.remove(0))?;
-        shards::check_probes(self.eval_all(&calls[1..]).await?, second).map(|()| second.max(raised))
+        Ok(match phase {
+            Phase::Closed(counter) => Some(counter),
+            Phase::Open(_) => None,
+        })
+    }
+
+    /// Raises the counter or opens a recovery, and returns the replies to `probes`, which follow.
+    async fn raise_before(&self, probes: &[Call]) -> Result<(Phase, Vec<Reply>), CommandError> {
+        let eval = async |first: Call| {
+            let name = first.script.name;
+            let mut replies = self.eval_all(&[&[first], probes].concat()).await?;
+            match replies.remove(0) {
+                rejection @ Reply::Error(..) => Err(CommandError::rejected(rejection, name)),
+                reply => Ok((reply, replies)),
+            }
+        };
+
+        if let Some(tracker) = &self.target.recovery
+            && !tracker.is_denied()
+            && let Some(call) = tracker.open_call()
+        {
+            match eval(call).await {
+                Ok((reply, replies)) => return Ok((tracker.on_open_reply(&reply)?, replies)),
+                Err(error) if is_denial(&error) => tracker.deny(),
+                Err(error) => return Err(error),
+            }
+        }
+
+        let (reply, replies) = eval(raise(self.target.space.counter())).await?;
+        Ok((Phase::Closed(counter(reply)?), replies))
     }
 
     /// Calls scripts in one round trip, or in two if the server has not loaded them.
@@ -486,12 +525,35 @@ impl Handshaker<'_> {
         }
     }
 
+    /// Tells the tracker of recoveries about a new connection for locks.
+    fn notify_tracker(&self, subscriber: &Subscriber, run_id: Option<String>) {
+        let Some(tracker) = &self.target.recovery else {
+            return;
+        };
+        if !self.target.in_cluster {
+            return tracker.on_connect();
+        }
+
+        // Only the Cluster knows which keys this node has, so its check follows the handshake.
+        // A second connection to the same run needs none, and a pause would discard grants.
+        let is_known_run = run_id.is_some_and(|run_id| tracker.knows_run(&run_id));
+        if subscriber.hears_roll_call || !is_known_run {
+            tracker.on_connect();
+            tracker.pause();
+        }
+    }
+
     /// Returns false if the server rejects it. Waiters then find their grants by polling.
-    async fn subscribe(&self, channel: &str) -> Result<bool, CommandError> {
-        Ok(!matches!(
-            self.send(&[command(&["SUBSCRIBE", channel])]).await?[..],
-            [Reply::Error(..)]
-        ))
+    async fn subscribe(&self, subscriber: &Subscriber) -> Result<bool, CommandError> {
+        // An ACL may deny only the roll call's channel, so that has a command of its own.
+        let mut commands = vec![command(&["SUBSCRIBE", &subscriber.channel])];
+        if subscriber.hears_roll_call && self.target.recovery.is_some() {
+            let channel = self.target.space.recovery(self.target.db).roll_call;
+            commands.push(command(&["SUBSCRIBE", &channel]));
+        }
+
+        let replies = self.send(&commands).await?;
+        Ok(!matches!(replies[..], [Reply::Error(..), ..]))
     }
 
     async fn send(&self, commands: &[Cmd]) -> Result<Vec<Reply>, CommandError> {
@@ -518,6 +580,14 @@ impl Handshaker<'_> {
             };
             error.while_connecting(self.target)
         })
+    }
+}
+
+/// The values that the counter can have for now.
+fn counter_range(phase: Phase) -> Range<u64> {
+    match phase {
+        Phase::Open(_) => 1..MIN_COUNTER,
+        Phase::Closed(counter) => counter..u64::MAX,
     }
 }
 

@@ -47,6 +47,8 @@ pub(crate) type Listener = Arc<dyn Fn(NodeEvent) + Send + Sync>;
 pub(crate) struct Subscriber {
     pub(crate) channel: String,
     pub(crate) listener: Listener,
+    /// True for the one connection that also listens for the roll call of a recovery.
+    pub(crate) hears_roll_call: bool,
 }
 
 /// The client state that all its nodes share.
@@ -463,8 +465,10 @@ impl Node {
         let timed_out = timeout_error(&target);
         let watch = Arc::clone(&self.watch);
 
-        let subscriber =
-            matches!(kind, ConnKind::Caller | ConnKind::Driver).then(|| self.subscriber.clone());
+        let subscriber = matches!(kind, ConnKind::Caller | ConnKind::Driver).then(|| Subscriber {
+            hears_roll_call: kind == ConnKind::Driver,
+            ..self.subscriber.clone()
+        });
         let opening =
             async move { handshake::open(&target, &watch, subscriber.as_ref(), deadline).await };
 

@@ -1,12 +1,11 @@
 //! The servers of a client: one, or the nodes of a Cluster.
 
 use super::cluster::{Cluster, Redirect};
-use super::config::Address;
+use super::config::{Address, Target};
 use super::connection::Connection;
 use super::errors::{CommandError, read_only_error};
 use super::failover::FailoverTracker;
 use super::node::Node;
-use crate::engine::Confirmation;
 use crate::error::Error;
 use std::sync::Arc;
 
@@ -33,6 +32,13 @@ impl Servers {
         }
     }
 
+    pub(crate) fn primaries(&self) -> Vec<Arc<Node>> {
+        match self {
+            Servers::One(node) => vec![Arc::clone(node)],
+            Servers::Cluster(cluster) => cluster.primaries(),
+        }
+    }
+
     /// Returns the driver's connection to the server with the shared keys, such as the registries.
     pub(crate) fn main_conn(&self) -> Result<Arc<Connection>, Error> {
         self.node_for(None)?.driver_conn()
@@ -48,10 +54,11 @@ impl Servers {
         None
     }
 
-    pub(crate) fn confirmation(&self) -> Confirmation {
+    /// Returns the settings that all servers share.
+    pub(crate) fn target(&self) -> &Target {
         match self {
-            Servers::One(node) => node.target.replicas,
-            Servers::Cluster(cluster) => cluster.seeds[0].replicas,
+            Servers::One(node) => &node.target,
+            Servers::Cluster(cluster) => &cluster.seeds[0],
         }
     }
 

@@ -15,6 +15,7 @@ use crate::error::Error;
 use crate::url::{Url, UrlOption};
 use leasehold_wire::{Reply, Space};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use std::ops::Range;
 
 const ESCAPED_IN_PREFIX: &AsciiSet = &CONTROLS
     .add(b' ')
@@ -27,12 +28,11 @@ const ESCAPED_IN_PREFIX: &AsciiSet = &CONTROLS
 
 /// Fails if the probes' replies show a sharded endpoint, or a rejection other than for permissions.
 ///
-/// `min_counter` is the counter before the probes. It never decreases on one server, so a smaller
-/// reply comes from another shard. That reply need not be zero, since another client may have left a
-/// counter there.
-pub(super) fn check_probes(probes: Vec<Reply>, min_counter: u64) -> Result<(), CommandError> {
+/// `expected` has the values that the counter can have on one server, so any other reply comes from
+/// another shard. That reply need not be zero, since another client may have left a counter there.
+pub(super) fn check_probes(probes: Vec<Reply>, expected: &Range<u64>) -> Result<(), CommandError> {
     probes.into_iter().try_for_each(|reply| match reply {
-        Reply::Int(counter) if counter.unsigned_abs() >= min_counter => Ok(()),
+        Reply::Int(counter) if expected.contains(&counter.unsigned_abs()) => Ok(()),
         // An ACL may allow the keys of certain locks only.
         Reply::Error(code, _) if code == "NOPERM" => Ok(()),
         Reply::Error(code, detail) if is_cross_slot(&code, &detail) => {

@@ -170,8 +170,8 @@ class LostUpdateTest {
 
   private static void assertBothDepositsCount(String url, Class<?> bean) throws Exception {
     try (RedisServer redis = RedisServer.start();
-        App first = Pool.start(url, redis.url(), bean);
-        App second = Pool.start(url, redis.url(), bean)) {
+        App first = Pool.start(url, redis.url() + "?recovery=off", bean);
+        App second = Pool.start(url, redis.url() + "?recovery=off", bean)) {
       JdbcTemplate sql = first.bean(JdbcTemplate.class);
       sql.execute("create table account as select 1 as id, 0 as balance");
 

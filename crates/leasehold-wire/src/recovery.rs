@@ -1,0 +1,223 @@
+//! The *recovery*: after a loss of data, a server pauses its grants, and holders restore their locks.
+//!
+//! [`open`] raises the token counter, unless it is missing, is below a token that the client has seen,
+//! or belongs to another *run* of the server. Then it opens a recovery, and sets the counter to 1.
+//! No client accepts a token from such a *low* counter. It also publishes the *roll call*, which
+//! each listening client answers with [`close`] once it has written its holds back with [`restore`].
+//!
+//! The recovery closes when all have answered, or after 2 s. After a restart or a failover, holders
+//! must first reconnect, so it lasts 2 s in any case, and 4 s once a reconnecting client has proof
+//! of a loss. A server under a minute old counts as restarted, and a former replica as just promoted,
+//! unless it shows a flush.
+//!
+//! A counter that is ahead of the clock opens no recovery. A client without recoveries would raise
+//! the lowered counter only to the clock, and get a smaller token than its last one.
+//!
+//! # The state
+//!
+//! One hash has the field `run`, the server's `run_id`. While a recovery is open, it also has these:
+//!
+//! | Field | Value |
+//! |---|---|
+//! | `id` | The recovery's ID, which a further restart or failover replaces |
+//! | `opened`, `pause` | When it was opened, and how long it lasts at least, in µs |
+//! | `found` | The counter before it was lowered. The store has known every token up to this one |
+//! | `high` | The smallest value that the counter may have afterwards |
+//! | `unanswered` | How many listeners have yet to answer |
+//! | `answer <client>` | The ID that this client has answered |
+//! | `lock <key>` | The largest token that has restored this lock |
+//! | `run <run_id>` | Marks a run that has opened it. Servers that replicate to each other would otherwise open it in turns |
+//!
+//! # On a Cluster
+//!
+//! A slot's counter is normally missing at first, so it proves nothing. Each node instead has a
+//! counter that issues no tokens, and a hash, both in its last slot. Clients then pause by
+//! themselves, and raise no slot's counter meanwhile, so that it can stand in for `found`.
+
+use crate::call::{Call, ceil_millis};
+use crate::keys::{RecoveryKeys, Space};
+use crate::reply::{Malformed, Reply, malformed};
+use crate::scripts::{RECOVERY_CLOSE, RECOVERY_OPEN, RESTORE};
+use leasehold_core::{ClaimId, PermitRequest, ResourceName};
+use std::time::Duration;
+
+/// A smaller token counter is low, as in `counter.lua`.
+pub const MIN_COUNTER: u64 = 1_000_000_000_000;
+
+/// What a client knows about a counter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Evidence {
+    /// The largest token that it has seen.
+    pub seen: u64,
+    /// The smallest token that it accepts.
+    pub floor: u64,
+}
+
+/// Raises the counter, or opens a recovery. `known_run` is from the last [`Status`], or empty if the
+/// client has connected since.
+pub fn open(keys: &RecoveryKeys, evidence: Evidence, known_run: &str) -> Call {
+    Call {
+        script: &RECOVERY_OPEN,
+        keys: vec![keys.counter.clone(), keys.state.clone()],
+        args: vec![
+            evidence.seen.to_string(),
+            evidence.floor.to_string(),
+            keys.roll_call.clone(),
+            known_run.to_owned(),
+        ],
+    }
+}
+
+/// The reply to [`open`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Status {
+    /// Whether the server grants locks.
+    pub phase: Phase,
+    /// The server's run.
+    pub run: String,
+}
+
+/// Whether a recovery is open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// The recovery with this ID is open.
+    Open(u64),
+    /// None is open, and the counter was raised to this value.
+    Closed(u64),
+}
+
+impl Status {
+    /// Reads the reply to [`open`].
+    ///
+    /// # Errors
+    /// [`Malformed`].
+    pub fn read(reply: &Reply) -> Result<Status, Malformed> {
+        let Reply::List(items) = reply else {
+            return Err(malformed(reply));
+        };
+        let [Reply::Int(counter), Reply::Int(id), Reply::Bytes(run)] = &items[..] else {
+            return Err(malformed(reply));
+        };
+
+        let phase = match id {
+            0 => Phase::Closed(counter.unsigned_abs()),
+            _ => Phase::Open(id.unsigned_abs()),
+        };
+        let run = String::from_utf8_lossy(run).into_owned();
+        Ok(Status { phase, run })
+    }
+}
+
+/// Returns the ID of the recovery that a message announces, if it is a roll call.
+pub fn roll_call(message: &[u8]) -> Option<u64> {
+    let id = message.strip_prefix(b"roll ")?;
+    str::from_utf8(id).ok()?.parse().ok()
+}
+
+/// Closes the recovery `id` if it is over, after counting the answer of the client `answering`. The
+/// reply is 1 if it is still open.
+pub fn close(keys: &RecoveryKeys, evidence: Evidence, id: u64, answering: Option<u64>) -> Call {
+    Call {
+        script: &RECOVERY_CLOSE,
+        keys: vec![keys.counter.clone(), keys.state.clone()],
+        args: vec![
+            evidence.seen.to_string(),
+            evidence.floor.to_string(),
+            id.to_string(),
+            answering.map_or_else(String::new, |client| format!("{client:016x}")),
+        ],
+    }
+}
+
+/// A hold or a cooldown that a client writes back.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restore {
+    /// The lock's name.
+    pub resource: ResourceName,
+    /// The claim that holds, or that has left the cooldown.
+    pub claim: ClaimId,
+    /// What the client knows about it.
+    pub kind: RestoreKind,
+    /// The token of its grant; zero for a cooldown.
+    pub token: u64,
+    /// How long it has left, including its lock delay.
+    pub left: Duration,
+    /// Its lock delay.
+    pub lock_delay: Duration,
+    /// Its permits, if it is in a record.
+    pub permits: Option<PermitRequest>,
+}
+
+/// The state in which a [`Restore`] is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RestoreKind {
+    /// The claim holds the lock.
+    Live,
+    /// The claim has lost the lock, but its work may still be running.
+    Revoked,
+    /// The claim has released the lock, with a cooldown.
+    Cooldown,
+}
+
+/// Writes holds back, if the recovery `id` is open. On a Cluster, there is no `id`, and all holds
+/// must be in one slot.
+pub fn restore(space: &Space, keys: &RecoveryKeys, id: Option<u64>, holds: &[Restore]) -> Call {
+    let mut call = Call {
+        script: &RESTORE,
+        keys: vec![keys.counter.clone(), keys.state.clone()],
+        args: vec![
+            id.map_or_else(String::new, |id| id.to_string()),
+            space.channels(),
+        ],
+    };
+
+    for hold in holds {
+        let Restore { claim, token, .. } = hold;
+        let state = match hold.kind {
+            RestoreKind::Live => 'l',
+            RestoreKind::Revoked => 'r',
+            RestoreKind::Cooldown => 'c',
+        };
+        let left_ms = ceil_millis(hold.left);
+        let delay_ms = ceil_millis(hold.lock_delay);
+        let permits = hold.permits.map_or(0, PermitRequest::permits);
+        let capacity = hold.permits.map_or(0, PermitRequest::capacity);
+
+        call.keys.push(space.lock(&hold.resource));
+        call.args.push(format!(
+            "{state} {claim} {token} {left_ms} {delay_ms} {permits} {capacity}"
+        ));
+    }
+    call
+}
+
+/// What has become of a [`Restore`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restored {
+    /// The store has it.
+    Kept,
+    /// Another client may have had the lock. If the lock was free, it now has the revoked form.
+    Lost,
+    /// Like `Lost`, but the claim that has the key may yet be withdrawn, so try again.
+    Blocked,
+}
+
+impl Restored {
+    /// Reads the reply to [`restore`], which is empty if that recovery is not open.
+    ///
+    /// # Errors
+    /// [`Malformed`].
+    pub fn read(reply: &Reply) -> Result<Vec<Restored>, Malformed> {
+        let Reply::List(items) = reply else {
+            return Err(malformed(reply));
+        };
+
+        let read_one = |item: &Reply| match item {
+            Reply::Int(1) => Ok(Restored::Kept),
+            Reply::Int(2) => Ok(Restored::Lost),
+            Reply::Int(3) => Ok(Restored::Blocked),
+            _ => Err(malformed(reply)),
+        };
+        items.iter().map(read_one).collect()
+    }
+}

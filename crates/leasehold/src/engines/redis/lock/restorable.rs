@@ -1,0 +1,262 @@
+//! What each claim of this client would write back after a loss of data. `recovery` does that.
+
+use crate::engine::{EventSender, Operation, Request};
+use crate::runtime::Unpoisoned;
+use leasehold_core::{ClaimId, Instant, PermitRequest, ReleaseMode, ReqNo, ResourceName, Token};
+use leasehold_wire::recovery::{Restore, RestoreKind};
+use rustc_hash::FxHashMap;
+use smallvec::SmallVec;
+use std::sync::Mutex;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// The state that a client with recoveries has for all its servers.
+pub(crate) struct Recovery {
+    /// Receives the engine's events once they have passed the gate.
+    pub(super) events: EventSender,
+    /// Locked before the claim table. Events must be deferred while it is locked.
+    pub(super) claims: Mutex<RestorableClaims>,
+}
+
+impl Recovery {
+    pub(crate) fn new(events: EventSender) -> Recovery {
+        Recovery {
+            events,
+            claims: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn forget(&self, claim: ClaimId) {
+        self.claims.locked().remove(claim);
+    }
+}
+
+#[derive(Default)]
+pub(super) struct RestorableClaims(FxHashMap<ClaimId, RestorableClaim>);
+
+pub(super) struct RestorableClaim {
+    pub(super) resource: ResourceName,
+    pub(super) permits: PermitRequest,
+    ttl: Duration,
+    lock_delay: Duration,
+    /// The requests that have no reply yet.
+    pending: SmallVec<[Pending; 1]>,
+    /// The number of its latest claim request.
+    latest_claim: ReqNo,
+    /// Claim requests up to this number were sent before the latest pause.
+    outdated_claim: ReqNo,
+    is_released: bool,
+    pub(super) hold: Option<Hold>,
+    /// The owner and the end of the cooldown behind which it waits.
+    pub(super) cooldown: Option<(ClaimId, Instant)>,
+    /// True if the store may have a grant that this client has discarded.
+    pub(super) has_discarded_grant: bool,
+    /// True once a restore of it was sent.
+    pub(super) was_sent_back: bool,
+    /// The recovery that needs nothing more from it.
+    pub(super) restored_in: Option<u64>,
+    /// Dropping this ends the wait of its claim request for a recovery.
+    pub(super) delay: Option<oneshot::Sender<()>>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Hold {
+    token: Token,
+    /// When its key expires. It counts from a reply, so it is after the holder's deadline.
+    ends_at: Instant,
+    /// A lost hold still keeps others out, until its work has stopped.
+    pub(super) is_lost: bool,
+}
+
+pub(super) struct Pending {
+    pub(super) request: Request,
+    /// True if it was sent before the latest pause, so that its tokens may have been lost.
+    pub(super) is_outdated: bool,
+    /// True if the gate has sent it for a second time.
+    pub(super) is_repeated: bool,
+}
+
+impl RestorableClaims {
+    /// Returns the claim of a request, and adds a new one. `None` if it is another client's.
+    pub(super) fn claim_of(&mut self, request: &Request) -> Option<&mut RestorableClaim> {
+        if !matches!(request.operation, Operation::Claim(_)) {
+            return self.0.get_mut(&request.claim);
+        }
+
+        let claim = self.0.entry(request.claim);
+        Some(claim.or_insert_with(|| RestorableClaim::new(request)))
+    }
+
+    pub(super) fn get_mut(&mut self, claim: ClaimId) -> Option<&mut RestorableClaim> {
+        self.0.get_mut(&claim)
+    }
+
+    pub(super) fn remove(&mut self, claim: ClaimId) {
+        self.0.remove(&claim);
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (ClaimId, &mut RestorableClaim)> {
+        self.0.iter_mut().map(|(id, claim)| (*id, claim))
+    }
+}
+
+impl RestorableClaim {
+    fn new(request: &Request) -> RestorableClaim {
+        RestorableClaim {
+            resource: request.resource.clone(),
+            permits: request.want,
+            ttl: request.terms.ttl,
+            lock_delay: request.terms.lock_delay,
+            pending: SmallVec::new(),
+            latest_claim: request.number,
+            outdated_claim: ReqNo(0),
+            is_released: false,
+            hold: None,
+            cooldown: None,
+            has_discarded_grant: false,
+            was_sent_back: false,
+            restored_in: None,
+            delay: None,
+        }
+    }
+
+    /// Records a request from the driver, which replaces a delayed claim request.
+    pub(super) fn on_request(&mut self, request: &Request) {
+        self.delay = None;
+
+        if matches!(request.operation, Operation::Claim(_)) {
+            self.latest_claim = request.number;
+        }
+        if is_own_release(request) {
+            self.is_released = true;
+            self.cooldown = None;
+        }
+    }
+
+    /// False if a later request has superseded this one. No claim may follow its own release.
+    pub(super) fn may_send(&self, request: &Request) -> bool {
+        match request.operation {
+            Operation::Claim(_) => !self.is_released && self.latest_claim == request.number,
+            Operation::Renew { .. } => !self.is_released,
+            Operation::Release(_) => true,
+        }
+    }
+
+    pub(super) fn on_send(&mut self, request: &mut Request, is_repeated: bool) {
+        // The driver's connection has the restore, which a release must not overtake.
+        request.awaited &= !self.was_sent_back;
+
+        if matches!(request.operation, Operation::Claim(_)) {
+            let previous = ReqNo(request.number.0.saturating_sub(1));
+            self.outdated_claim = self.outdated_claim.min(previous);
+            self.has_discarded_grant = false;
+        }
+        self.pending.push(Pending {
+            request: request.clone(),
+            is_outdated: false,
+            is_repeated,
+        });
+    }
+
+    pub(super) fn take_pending(&mut self, number: ReqNo) -> Option<Pending> {
+        let has_number = |pending: &Pending| pending.request.number == number;
+        let index = self.pending.iter().position(has_number)?;
+        Some(self.pending.remove(index))
+    }
+
+    /// Makes all requests so far outdated. A grant in reply to one is not among the restored holds.
+    pub(super) fn outdate_requests(&mut self) {
+        self.outdated_claim = self.latest_claim;
+        for pending in &mut self.pending {
+            pending.is_outdated = true;
+        }
+    }
+
+    /// True if a grant from the queue that names this claim request may precede the latest pause.
+    pub(super) fn is_outdated(&self, number: ReqNo) -> bool {
+        number <= self.outdated_claim
+    }
+
+    pub(super) fn on_grant(&mut self, token: Token, now: Instant) {
+        self.cooldown = None;
+        self.restored_in = None;
+
+        let hold = self.hold.get_or_insert(Hold {
+            token,
+            ends_at: now,
+            is_lost: false,
+        });
+        hold.token = hold.token.max(token);
+        self.on_renewal(now);
+    }
+
+    pub(super) fn on_renewal(&mut self, now: Instant) {
+        if let Some(hold) = &mut self.hold {
+            hold.ends_at = now + self.ttl + self.lock_delay;
+        }
+    }
+
+    /// Returns true if the claim has held its lock until now.
+    pub(super) fn mark_lost(&mut self) -> bool {
+        let hold = self.hold.as_mut();
+        hold.is_some_and(|hold| !std::mem::replace(&mut hold.is_lost, true))
+    }
+
+    /// True if a restore could keep its lock.
+    pub(super) fn is_live(&self, now: Instant) -> bool {
+        self.hold
+            .is_some_and(|hold| !hold.is_lost && now + self.lock_delay < hold.ends_at)
+    }
+
+    /// True while its hold may or may not be released. A restore could then follow the release.
+    pub(super) fn is_releasing(&self) -> bool {
+        let mut requests = self.pending.iter().map(|pending| &pending.request);
+        self.hold.is_some() && requests.any(is_own_release)
+    }
+
+    /// Returns what to write back for the claim `id`, if anything.
+    pub(super) fn to_restore(&self, id: ClaimId, in_record: bool, now: Instant) -> Option<Restore> {
+        let resource = self.resource.clone();
+        let Some(hold) = self.hold else {
+            let (owner, ends_at) = self.cooldown.filter(|(_, ends_at)| now < *ends_at)?;
+            return Some(Restore {
+                resource,
+                claim: owner,
+                kind: RestoreKind::Cooldown,
+                token: 0,
+                left: ends_at.since(now),
+                lock_delay: Duration::ZERO,
+                permits: None,
+            });
+        };
+
+        // A renewal from before the loss may still have its reply on the way, and move the deadline.
+        let left = if self.is_live(now) && !self.pending.is_empty() {
+            self.ttl + self.lock_delay
+        } else {
+            hold.ends_at.since(now)
+        };
+        let kind = if hold.is_lost {
+            RestoreKind::Revoked
+        } else {
+            RestoreKind::Live
+        };
+
+        (!left.is_zero()).then(|| Restore {
+            resource,
+            claim: id,
+            kind,
+            token: hold.token.counter(),
+            left,
+            lock_delay: self.lock_delay,
+            permits: in_record.then_some(self.permits),
+        })
+    }
+}
+
+pub(super) fn is_own_release(request: &Request) -> bool {
+    matches!(
+        request.operation,
+        Operation::Release(ReleaseMode::Own { .. })
+    )
+}

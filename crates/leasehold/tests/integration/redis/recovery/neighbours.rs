@@ -1,0 +1,118 @@
+//! What must keep working beside recoveries.
+
+use super::{acquire, assert_released, connect, flush, is_busy, job, space};
+use crate::support::redis::{RedisServer, call_counts, count};
+use crate::support::redis_client::eventually;
+use leasehold::{Client, ErrorKind, Fallback};
+use leasehold_testkit::proxy::Proxy;
+use std::time::Duration;
+
+const RIGHTS: &str = "+@read +@write +@scripting +@connection +time";
+
+fn url_with_rights(server: &RedisServer, rights: &str) -> String {
+    let rules = format!("ACL SETUSER app reset on >pw {RIGHTS} {rights}");
+    server.query::<()>(&rules.split(' ').collect::<Vec<_>>());
+    server.plain_url().replace("//", "//app:pw@")
+}
+
+#[tokio::test]
+async fn flush_frees_lock_with_empty_prefix_or_recovery_off() {
+    let server = RedisServer::start();
+    for options in [
+        "?prefix=",
+        "?recovery=off",
+        "?recovery=OFF",
+        "?recovery=false",
+    ] {
+        let client = connect(&(server.plain_url() + options)).await;
+        let _guard = acquire(job(&client)).await;
+        assert!(server.keys().iter().all(|key| !key.contains("recovery")));
+
+        flush(&server);
+
+        assert!(!is_busy(job(&client).local_queue(false)).await, "{options}");
+    }
+}
+
+#[tokio::test]
+async fn option_selects_no_other_locks_and_rejects_typos() {
+    let server = RedisServer::start();
+    let _guard = acquire(job(&connect(&server.url()).await)).await;
+
+    assert!(is_busy(job(&connect(&server.plain_url()).await)).await);
+    let error = Client::connect(&(server.plain_url() + "?recovery=of")).await;
+    assert_eq!(error.unwrap_err().kind(), ErrorKind::Config);
+}
+
+#[tokio::test]
+async fn user_without_key_channel_or_info_still_locks() {
+    let old_keys = "~leasehold:job ~leasehold:\u{1}[tqpc]*";
+    let exact_keys = format!("{old_keys} +@pubsub +info");
+    for rights in [&exact_keys, "~leasehold:* +info", "~leasehold:* +@pubsub"] {
+        let server = RedisServer::start();
+        let client = connect(&url_with_rights(&server, rights)).await;
+        assert_released(acquire(job(&client)).await).await;
+
+        flush(&server);
+
+        assert_released(acquire(job(&client)).await).await;
+    }
+}
+
+#[tokio::test]
+async fn free_lock_takes_two_round_trips() {
+    let server = RedisServer::start();
+    let proxy = Proxy::for_port(server.port());
+    let client = connect(&proxy.plain_url()).await;
+    let started = std::time::Instant::now();
+    let before = proxy.round_trips();
+
+    for _ in 0..200 {
+        assert_released(acquire(job(&client)).await).await;
+    }
+
+    // Each second may add a ping, a raise and a write of the registry.
+    let limit = 400 + 3 * (started.elapsed().as_secs() + 2);
+    assert!(proxy.round_trips() - before <= limit);
+}
+
+#[tokio::test]
+async fn only_a_holder_pings() {
+    let server = RedisServer::start();
+    let client = connect(&server.plain_url()).await;
+    let pings = || count(&call_counts(&server), "ping");
+
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    assert_eq!(pings(), 0);
+    let _guard = acquire(job(&client)).await;
+
+    eventually("it pings", || pings() > 0).await;
+}
+
+#[tokio::test]
+async fn force_release_still_frees_a_lock() {
+    let server = RedisServer::start();
+    let _guard = acquire(job(&connect(&server.plain_url()).await)).await;
+    let operator = connect(&server.plain_url()).await;
+
+    operator.revoke("job", true).await.unwrap();
+
+    assert!(!is_busy(job(&operator)).await);
+}
+
+#[tokio::test]
+async fn fallback_takes_a_pause_for_a_store_that_is_up() {
+    let server = RedisServer::start();
+    let builder = Client::builder().fallback(Fallback::LocalUnsafe);
+    let rival = builder.connect(&server.plain_url()).await.unwrap();
+    let _guard = acquire(job(&connect(&server.plain_url()).await)).await;
+    let mut silent = server.connection();
+    let mut silent = silent.as_pubsub();
+    silent.subscribe(space().recovery(0).roll_call).unwrap();
+
+    // Each of these pauses lasts as long as a fallback tolerates failures.
+    for _ in 0..2 {
+        flush(&server);
+        assert!(is_busy(job(&rival)).await);
+    }
+}
