@@ -14,29 +14,45 @@ const MAX_MIB: u64 = 32;
 /// # Errors
 /// Those of the operating system. A read also fails at a NUL character, and beyond `max_mib` MiB.
 pub fn open_text(path: &Path, max_mib: u64) -> io::Result<Box<dyn BufRead>> {
+    let text = TextOnly(open(path, max_mib)?);
+    Ok(Box::new(BufReader::new(text)))
+}
+
+fn open(path: &Path, max_mib: u64) -> io::Result<impl Read + use<>> {
     let decoded = DecodeReaderBytesBuilder::new()
         .utf8_passthru(true)
         .strip_bom(true)
         .build(File::open(path)?);
 
-    let text = decoded.take((max_mib << 20) + 1);
-    Ok(Box::new(BufReader::new(CheckedText { text, max_mib })))
+    let content = decoded.take((max_mib << 20) + 1);
+    Ok(Limited { content, max_mib })
 }
 
-/// Fails once its content has exceeded the limit, or turns out not to be text.
-struct CheckedText<R> {
-    text: Take<R>,
+/// Fails once its content has exceeded the limit.
+struct Limited<R> {
+    content: Take<R>,
     max_mib: u64,
 }
 
-impl<R: Read> Read for CheckedText<R> {
+impl<R: Read> Read for Limited<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.text.read(buffer)?;
+        let count = self.content.read(buffer)?;
 
-        if self.text.limit() == 0 {
+        if self.content.limit() == 0 {
             let message = format!("it is larger than {} MiB", self.max_mib);
             return Err(io::Error::other(message));
         }
+        Ok(count)
+    }
+}
+
+/// Fails once its content turns out not to be text.
+struct TextOnly<R>(R);
+
+impl<R: Read> Read for TextOnly<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.0.read(buffer)?;
+
         if buffer[..count].contains(&0) {
             let message = "it is not text: save it as UTF-8, or as UTF-16 with a byte order mark";
             return Err(io::Error::other(message));
@@ -45,16 +61,18 @@ impl<R: Read> Read for CheckedText<R> {
     }
 }
 
-/// Reads a file that configures a connection.
+/// Reads a certificate or a key, which may also be binary.
 pub(crate) fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
     let mut content = Vec::new();
-    open_text(path.as_ref(), MAX_MIB)?.read_to_end(&mut content)?;
+    open(path.as_ref(), MAX_MIB)?.read_to_end(&mut content)?;
     Ok(content)
 }
 
-/// Like [`read`], but returns a string.
+/// Reads a text file that configures a connection.
 pub(crate) fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
-    Ok(String::from_utf8_lossy(&read(path)?).into_owned())
+    let mut content = Vec::new();
+    open_text(path.as_ref(), MAX_MIB)?.read_to_end(&mut content)?;
+    Ok(String::from_utf8_lossy(&content).into_owned())
 }
 
 #[cfg(test)]
