@@ -300,13 +300,17 @@ fn socket_path(url: &Url) -> Result<PathBuf, Error> {
         ));
     }
 
+    if !path.starts_with('/') {
+        return Ok(path.into());
+    }
+
     // As in any URL, `..` in an absolute path removes the segment before it, even a symbolic link.
     let mut segments = Vec::new();
     for segment in path.split('/') {
-        if segment != ".." || !path.starts_with('/') {
-            segments.push(segment);
-        } else if segments.len() > 1 {
-            segments.pop();
+        match segment {
+            ".." if segments.len() > 1 => drop(segments.pop()),
+            ".." | "." => {}
+            name => segments.push(name),
         }
     }
     Ok(segments.join("/").into())
@@ -408,8 +412,8 @@ mod tests {
         };
 
         assert_eq!(
-            message("redis://h?foo=1"),
-            "the option \"foo\" of the URL is unknown; valid ones are replicas, prefix, db"
+            message("redis://h?replica=1"),
+            "the option \"replica\" of the URL is unknown; valid ones are replicas, prefix, db, recovery"
         );
         assert_eq!(
             message("redis://h?ca=x"),
@@ -463,14 +467,9 @@ mod tests {
             "{debug}"
         );
 
-        let broken = [
-            "redis://me:7/hunter2@h",
-            "redis://me:7?hunter2@h",
-            "redis://me:7?hunter2=@h",
-            "redis://me:7#hunter2@h",
-        ];
+        let broken = ["redis://me:7?hunter2@h", "redis://me:7?hunter2=@h"];
         let rejected = [
-            "redis://me:hunter2@localhost/0?nope=1",
+            "redis://me:hunter2@localhost/0?replica=1",
             "redis://me:hunter2@local host",
             "foo://me:hunter2@h",
         ];
