@@ -107,7 +107,7 @@ fn endless_or_huge_input_is_rejected() {
         (
             "--url",
             "rediss://127.0.0.1:1?ca=/dev/zero",
-            "it is not text",
+            "larger than 32 MiB",
         ),
         ("--label", &label, "at most 4096 bytes"),
     ] {

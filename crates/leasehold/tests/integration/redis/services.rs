@@ -66,7 +66,7 @@ async fn sharded_endpoint_error_suggests_working_url() {
     for restriction in SHARDED {
         let service = RedisService::start(restriction);
 
-        let (kind, message) = open_error(&service.url()).await;
+        let (kind, message) = open_error(&service.plain_url()).await;
 
         let url = format!("{}?prefix={{leasehold}}:", service.plain_url());
         assert_eq!(kind, ErrorKind::Unsupported, "{message}");

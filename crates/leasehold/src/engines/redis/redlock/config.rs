@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn invalid_option_is_rejected_without_showing_password() {
-        assert!(error_of("redlock://a,b,c?max_tl=5m").ends_with("prefix, db, max_ttl"));
+        assert!(error_of("redlock://a,b,c?max_tl=5m").ends_with("prefix, db, recovery, max_ttl"));
         assert!(error_of("redlock://a,b,c?max_ttl=5").contains("such as 5m"));
         assert!(error_of("redlock://a,b,c?max_ttl=48h").contains("24h"));
         assert!(error_of("redlock://a,b,c?max_ttl=5m&max_ttl=6m").contains("twice"));
