@@ -11,6 +11,7 @@ still guaranteed.
 import itertools
 import logging
 import os
+import shutil
 import sys
 import threading
 import time
@@ -43,6 +44,16 @@ STORES: dict[str, type[Store]] = {
     "mariadb": MariaDb,
     "fallback": Fallback,
 }
+
+MODES = ["mutex", "permit", "read", "write"]
+LONG_LEASE = Terms(ttl=60, on_lost=lambda: None)
+
+PROTECTIONS = {
+    "recovery": "",
+    "replicas": "?replicas=auto&recovery=off",
+    "none": "?recovery=off",
+}
+"""For each protection against a loss of data on Redis, the URL options that leave only that one."""
 
 
 class Stage:
@@ -83,7 +94,7 @@ def acquire(lock: Lock) -> Held:
 
 def outage_after_wait(stage: Stage) -> None:
     """Check that locks which were waited for survive 15 s of outage from their first moment."""
-    modes = ["mutex"] if isinstance(stage.store, Redlock) else ["mutex", "permit", "read", "write"]
+    modes = ["mutex"] if isinstance(stage.store, Redlock) else MODES
     first, second = stage.client(), stage.client()
     # For each mode that `second` asks for, a lock with which `first` makes it wait.
     blocking = {
@@ -153,49 +164,64 @@ def durable_failover(stage: Stage, mode: str) -> None:
     assert not granted, f"{granted} locks had two holders"
 
 
-def crash_with_lag(stage: Stage, setting: str) -> None:
-    """Check that with `replicas=auto`, a crash of the primary gives no lock a second holder.
+def try_acquire(lock: Lock) -> Held | None:
+    """Return the hold, unless the lock is busy or its store is unavailable."""
+    with suppress(LockError):
+        if lock.acquire(blocking=False):
+            held: Held = lock.held
+            return held
+    return None
 
-    The replicas miss the primary's last writes. The setting `default` is the control: it must
-    lose the locks that were granted meanwhile.
-    """
-    store, network = stage.store, stage.network
-    assert isinstance(store, Redis)
-    query = "?replicas=auto" if setting == "auto" else ""
-    locks = stage.client(query)
-    # The hash tag of these names keeps them on the first shard of a Cluster.
-    modes = ["mutex", "permit", "read", "write"]
-    terms = Terms(ttl=60, on_lost=lambda: None)
 
-    def try_acquire(lock: Lock) -> Held | None:
-        with suppress(LockError):
-            if lock.acquire(blocking=False):
-                held: Held = lock.held
-                return held
-        return None
-
-    early = [acquire(make_lock(locks, f"{{b}}early-{mode}", mode, terms)) for mode in modes]
-    assert store.query("s1", "KEYS *early-mutex"), "the locks are not on s1"
-    network.drop(between(["s1"], store.peers("s1")))
-    with ThreadPoolExecutor(len(modes)) as pool:
-        attempts = [make_lock(locks, f"{{b}}late-{mode}", mode, terms) for mode in modes]
-        late = [held for held in pool.map(try_acquire, attempts) if held]
-    network.kill("s1")
-    store.fail_over("s1", durable=False)
-
-    rival = stage.client(query)
+def check_after_loss(rival: Locks, holds: list[Held], is_control: bool) -> None:
+    """Check that every hold has survived a loss of data. In a control, one must have a rival."""
     new = acquire(rival.lock("{b}new"))
-    overlaps = [
-        held.name for held in early + late if held.left and try_acquire(rival.lock(held.name))
-    ]
-    if setting == "default":
+    overlaps = [held.name for held in holds if held.left and try_acquire(rival.lock(held.name))]
+    if is_control:
         assert overlaps, "the control found no second holder"
         return
 
     assert not overlaps, f"two holders: {overlaps}"
-    assert all(held.token < new.token for held in early + late), "a token did not increase"
-    for held in early:
+    assert all(held.token < new.token for held in holds), "a token did not increase"
+    for held in holds:
         held.check()
+
+
+def empty_restart(stage: Stage, protection: str) -> None:
+    """Check that a server that restarts without its data gives no lock a second holder."""
+    query = PROTECTIONS[protection]
+    locks = stage.client(query)
+    holds = [acquire(make_lock(locks, mode, mode, LONG_LEASE)) for mode in MODES]
+
+    stage.network.kill("s1")
+    shutil.rmtree(stage.store.folder("s1"))
+    stage.store.start("s1")
+
+    check_after_loss(stage.client(query), holds, is_control=protection == "none")
+
+
+def crash_with_lag(stage: Stage, protection: str) -> None:
+    """Check that a crash of the primary gives no lock a second holder.
+
+    The replicas miss the primary's last writes, and with them the locks that it granted meanwhile.
+    """
+    store, network = stage.store, stage.network
+    assert isinstance(store, Redis)
+    query = PROTECTIONS[protection]
+    locks = stage.client(query)
+
+    # The hash tag of these names keeps them on the first shard of a Cluster.
+    early = [acquire(make_lock(locks, f"{{b}}early-{mode}", mode, LONG_LEASE)) for mode in MODES]
+    assert store.query("s1", "KEYS *early-mutex"), "the locks are not on s1"
+    network.drop(between(["s1"], store.peers("s1")))
+    with ThreadPoolExecutor(len(MODES)) as pool:
+        attempts = [make_lock(locks, f"{{b}}late-{mode}", mode, LONG_LEASE) for mode in MODES]
+        late = [held for held in pool.map(try_acquire, attempts) if held]
+    assert late or protection == "replicas", "the replicas have missed no lock"
+    network.kill("s1")
+    store.fail_over("s1", durable=False)
+
+    check_after_loss(stage.client(query), early + late, is_control=protection == "none")
 
 
 def planned_failover(stage: Stage, mode: str) -> None:
@@ -203,7 +229,8 @@ def planned_failover(stage: Stage, mode: str) -> None:
     store = stage.store
     assert isinstance(store, Sentinel)
     names = [f"job-{number}" for number in range(40)]
-    first, second = stage.client(), stage.client()
+    # A recovery would restore the locks that the old primary has granted.
+    first, second = stage.client(PROTECTIONS["none"]), stage.client(PROTECTIONS["none"])
     (old_primary,) = store.primaries()
     acquire(first.lock("warm-up")).release()
 
@@ -339,6 +366,7 @@ SCENARIOS: dict[str, Callable[..., None]] = {
     for scenario in (
         outage_after_wait,
         durable_failover,
+        empty_restart,
         crash_with_lag,
         planned_failover,
         abandoned_sessions,

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from chaos import sandbox
-from chaos.scenarios import STORES
+from chaos.scenarios import PROTECTIONS, STORES
 from chaos.tests.conftest import require
 
 MAX_PARALLEL_SCENARIOS = 16
@@ -22,10 +22,11 @@ SEPARATE_PROTOCOLS = ["redis", "sentinel", "cluster", "redlock", "etcd", "zookee
 CASES = [
     *(f"abandoned_sessions {store}" for store in ("postgres", "pgbouncer", "mariadb", "redis")),
     *(f"durable_failover sentinel-durable {mode}" for mode in ("mutex", "permit", "read", "write")),
+    *(f"empty_restart redis {protection}" for protection in ("recovery", "none")),
     *(
-        f"crash_with_lag {store} {setting}"
+        f"crash_with_lag {store} {protection}"
         for store in ("sentinel", "cluster")
-        for setting in ("auto", "default")
+        for protection in PROTECTIONS
     ),
     *(f"planned_failover sentinel {mode}" for mode in ("mutex", "write")),
     *(f"cluster_failover cluster {failure}" for failure in ("killed", "unreachable")),
