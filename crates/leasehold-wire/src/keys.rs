@@ -137,20 +137,29 @@ impl Space {
         }
     }
 
-    /// The keys for the recoveries of the Cluster node that has the slots from `first` to `last`.
-    /// `None` if no lock can be in those slots.
-    pub fn node_recovery(&self, first: u16, last: u16) -> Option<RecoveryKeys> {
-        let has_locks = self.is_sharded || (first..=last).contains(&slot(&self.counter));
-        let is_valid = usize::from(last) < SLOTS;
+    /// The keys for the recoveries of the Cluster node that has these ranges of slots. `None` if no
+    /// lock can be in them.
+    ///
+    /// They are in the slot before the multiple of the largest power of two, which stays the same
+    /// while most other slots move to or from the node.
+    pub fn node_recovery(&self, ranges: &[(u16, u16)]) -> Option<RecoveryKeys> {
+        let own_slot = slot(&self.counter);
+        let has_locks = |&(first, last): &(u16, u16)| (first..=last).contains(&own_slot);
+        if !self.is_sharded && !ranges.iter().any(has_locks) {
+            return None;
+        }
 
-        // Resharding moves a node's first slots, so the last one rarely changes.
-        (has_locks && is_valid).then(|| {
-            let tag = slot_tag(self.is_sharded.then_some(last));
-            RecoveryKeys {
-                counter: format!("{}\u{1}node{tag}", self.prefix),
-                state: format!("{}\u{1}recovery{tag}", self.prefix),
-                ..self.recovery(0)
-            }
+        let candidates = ranges.iter().flat_map(|&(first, last)| {
+            let rounded_up = (0..=SLOTS.ilog2()).map(move |bits| first | ((1 << bits) - 1));
+            rounded_up.filter(move |&slot| slot <= last && usize::from(slot) < SLOTS)
+        });
+        let chosen = candidates.max_by_key(|&slot| (slot.trailing_ones(), slot))?;
+
+        let tag = slot_tag(self.is_sharded.then_some(chosen));
+        Some(RecoveryKeys {
+            counter: format!("{}\u{1}node{tag}", self.prefix),
+            state: format!("{}\u{1}recovery{tag}", self.prefix),
+            ..self.recovery(0)
         })
     }
 
@@ -376,5 +385,18 @@ mod tests {
         assert_eq!(Space::new("{app:"), Err(PrefixError::Brace));
         assert_eq!(Space::new("{}app:"), Err(PrefixError::Brace));
         assert_eq!(Space::new("a\n"), Err(PrefixError::Control));
+    }
+
+    #[test]
+    fn node_keeps_its_recovery_keys_while_other_slots_move() {
+        let space = Space::new("p:").unwrap().on_cluster();
+        let slot_for = |ranges: &[(u16, u16)]| slot(&space.node_recovery(ranges).unwrap().counter);
+
+        assert_eq!(slot_for(&[(0, 5460)]), 4095);
+        assert_eq!(slot_for(&[(600, 6060), (10923, 11000)]), 4095);
+        assert_eq!(slot_for(&[(5461, 10922)]), 8191);
+        assert_eq!(slot_for(&[(0, 16383)]), 16383);
+        assert_eq!(slot_for(&[(6, 6)]), 6);
+        assert!(space.node_recovery(&[]).is_none());
     }
 }

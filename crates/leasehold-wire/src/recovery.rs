@@ -31,7 +31,7 @@
 //! # On a Cluster
 //!
 //! A slot's counter is normally missing at first, so it proves nothing. Each node instead has a
-//! counter that issues no tokens, and a hash, both in its last slot. Clients then pause by
+//! counter that issues no tokens, and a hash, both in one of its slots. Clients then pause by
 //! themselves, and raise no slot's counter meanwhile, so that it can stand in for `found`.
 
 use crate::call::{Call, ceil_millis};
@@ -153,6 +153,8 @@ pub struct Restore {
 pub enum RestoreKind {
     /// The claim holds the lock.
     Live,
+    /// The claim holds the lock, and anyone who knows it may release that.
+    Detached,
     /// The claim has lost the lock, but its work may still be running.
     Revoked,
     /// The claim has released the lock, with a cooldown.
@@ -175,6 +177,7 @@ pub fn restore(space: &Space, keys: &RecoveryKeys, id: Option<u64>, holds: &[Res
         let Restore { claim, token, .. } = hold;
         let state = match hold.kind {
             RestoreKind::Live => 'l',
+            RestoreKind::Detached => 'd',
             RestoreKind::Revoked => 'r',
             RestoreKind::Cooldown => 'c',
         };

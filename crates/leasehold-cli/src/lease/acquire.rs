@@ -88,7 +88,8 @@ pub struct LockClient<'a> {
     started: Instant,
     /// The deadline of the latest acquire.
     deadline: Instant,
-    first_pause: FirstPause,
+    /// The pause of the store that connecting waits for.
+    pub first_pause: FirstPause,
     observer: Arc<FailureObserver>,
     /// The failed requests that must end the wait, which the library would otherwise retry.
     fatal: UnboundedReceiver<Error>,

@@ -33,13 +33,17 @@ pub fn choose_store(options: &StoreOptions) -> Result<Store, Fault> {
     Ok(store)
 }
 
-/// Connects, sends the request, and disconnects.
+/// Connects, sends a request that needs no grant, and disconnects.
 pub fn with_client<T>(
     options: &StoreOptions,
     send: impl AsyncFnOnce(&Client) -> Result<T, Error>,
 ) -> Result<T, Fault> {
     let store = choose_store(options)?;
-    request_once(store.connect(None), async |client| {
+    let first_pause = FirstPause::default();
+    first_pause.skip();
+    let builder = Client::builder().first_pause(first_pause);
+
+    request_once(store.connect_with(builder), async |client| {
         // Only the client that creates an SQL table can warn about its location.
         let is_sql = matches!(store.scheme(), Scheme::MySql | Scheme::Postgres);
         if is_sql && !options.quiet {

@@ -529,3 +529,24 @@ fn running_command_keeps_its_lock_through_a_flush() {
     assert_eq!(code(&rival), 75, "{}", err(&rival));
     assert_eq!(holder.wait().code(), Some(0));
 }
+
+#[test]
+fn commands_that_need_no_grant_do_not_wait_for_a_recovery() {
+    let env = TestEnv::new(&[]);
+    let url = env.server.plain_url();
+    // A client that waited for this endless pause would give up after 5 s, and find the lease expired.
+    let recovery = "HSET \"leasehold:\\x01recovery\" id 1 opened 1 pause 9000000000000000";
+
+    for command in [&["renew"][..], &["release"], &["run", "--", "true"]] {
+        let name = command[0];
+        let acquired = env.json(&["acquire", name, "--ttl", "5s", "--json"]);
+        let claim = acquired["claim"].as_str().unwrap();
+        env.server.query("SET \"leasehold:\\x01token\" 1");
+        env.server.query(recovery);
+
+        let options = [name, name, "--url", &url, "--claim", claim];
+        let output = env.output(&[&options[..], &command[1..]].concat());
+
+        assert_eq!(code(&output), 0, "{name}: {}", err(&output));
+    }
+}

@@ -65,7 +65,7 @@ local function restore_mutex(lock, hold, old, is_latest)
   if not is_latest and not old.is_free then return nil end
 
   displace(old)
-  local is_live = is_latest and hold.state == 'l'
+  local is_live = is_latest and hold.state ~= 'r'
   local value = (is_live and ACTIVE or REVOKED) .. hold.claim .. '+' .. hold.delay_ms
   call('SET', lock, value, 'PX', hold.left_ms)
   return is_live and KEPT or LOST

@@ -416,6 +416,10 @@ impl QueueStep<'_> {
             ..
         } = &self.queue.spec;
 
+        if let (Some(resumed), Verb::Claim(_)) = (resumed, request.verb) {
+            resumed.announce(&*self.driver.engine, resource, terms);
+        }
+
         // Only the renewals of a resumed hold reach the store. Its claim and release are confirmed
         // here.
         if let Some(reply) = resumed.and_then(|resumed| resumed.local_reply(request.verb, self.now))

@@ -92,6 +92,12 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// emits inside it are delivered after that mutex is unlocked.
     fn send(&self, request: Request) -> Option<Reply>;
 
+    /// Called when this client takes over a detached hold, whose claim request it never sends. The
+    /// claim then sends renewals, until it has finished.
+    fn adopt(&self, hold: AdoptedHold) {
+        let _ = hold;
+    }
+
     /// Called when a claim has finished and will send no more requests.
     fn forget(&self, claim: ClaimId) {
         let _ = claim;
@@ -352,6 +358,17 @@ pub enum Reach {
     Host,
     /// Processes of many hosts.
     Network,
+}
+
+/// A detached hold that this client keeps renewing.
+#[derive(Clone, Debug)]
+pub struct AdoptedHold {
+    /// Its renewal.
+    pub renewal: Request,
+    /// The token of its grant.
+    pub token: Token,
+    /// Its permits; `None` if the lock is a plain mutex.
+    pub permits: Option<PermitRequest>,
 }
 
 /// A request of one claim to the store.

@@ -7,7 +7,7 @@
 use crate::driver::{
     LockSpec, PreparedLock, ResumedHold, WaitLimit, lease_terms, reply_to_released,
 };
-use crate::engine::{ClaimInfo, ClaimState, Operation, Request};
+use crate::engine::{ClaimInfo, ClaimState, Inspection, Operation, Request};
 use crate::error::Error;
 use crate::lock::guard::Guard;
 use crate::lock::session::ClientSession;
@@ -120,7 +120,7 @@ impl DetachedHold {
         self.session.check_writable()?;
         policy.check()?;
 
-        let holder = self.read_holder().await?;
+        let (holder, capacity) = self.read_holder().await?;
         // Do not mark another client's live hold as detached: it could then be released while its
         // holder still works.
         let detached = holder.state != ClaimState::Live;
@@ -157,6 +157,9 @@ impl DetachedHold {
                     .expect("1 is a valid token"),
                 deadline: driver.timing().deadline(sent_at, policy.ttl),
                 is_detached: detached,
+                permits: capacity.and_then(|capacity| {
+                    PermitRequest::new(holder.permits.unwrap_or(capacity), capacity)
+                }),
             }),
         )
     }
@@ -183,7 +186,8 @@ impl DetachedHold {
     /// The store may still execute the release.
     #[doc(hidden)]
     pub async fn release_or_revoke(&self) -> Result<(Released, bool), Error> {
-        let is_live = self.read_holder().await?.state == ClaimState::Live;
+        let (holder, _) = self.read_holder().await?;
+        let is_live = holder.state == ClaimState::Live;
         let mode = if is_live {
             ReleaseMode::Revoke
         } else {
@@ -260,14 +264,16 @@ impl DetachedHold {
         }
     }
 
-    /// Reads the claim from the store. A claim that is missing there counts as detached, so the
-    /// caller sends a plain renewal or release, whose reply says whether the claim holds.
-    async fn read_holder(&self) -> Result<ClaimInfo, Error> {
+    /// Reads the claim, and the lock's number of permits. A claim that is missing counts as detached,
+    /// so the caller sends a plain renewal or release, whose reply says whether the claim holds.
+    async fn read_holder(&self) -> Result<(ClaimInfo, Option<u32>), Error> {
         let missing = ClaimInfo {
             state: ClaimState::Detached,
             ..ClaimInfo::default()
         };
-        Ok(self.inspect().await?.unwrap_or(missing))
+        let lock = self.read_lock().await?;
+        let capacity = lock.permits;
+        Ok((self.holder_in(lock).unwrap_or(missing), capacity))
     }
 
     /// Reads the claim from the store. Returns `None` if it is not among the lock's holders.
@@ -279,13 +285,17 @@ impl DetachedHold {
     /// This method is cancel safe.
     #[doc(hidden)]
     pub async fn inspect(&self) -> Result<Option<ClaimInfo>, Error> {
-        let inspection = self.session.driver().inspect(&self.resource).await;
-        let inspection = inspection.map_err(|error| error.with_resource(&self.resource))?;
+        Ok(self.holder_in(self.read_lock().await?))
+    }
 
-        Ok(inspection
-            .holders
-            .into_iter()
-            .rfind(|holder| holder.claim == Some(self.claim)))
+    async fn read_lock(&self) -> Result<Inspection, Error> {
+        let inspection = self.session.driver().inspect(&self.resource).await;
+        inspection.map_err(|error| error.with_resource(&self.resource))
+    }
+
+    fn holder_in(&self, lock: Inspection) -> Option<ClaimInfo> {
+        let mut holders = lock.holders.into_iter();
+        holders.rfind(|holder| holder.claim == Some(self.claim))
     }
 
     pub(crate) async fn send_release(&self, mode: ReleaseMode) -> Result<Released, Error> {

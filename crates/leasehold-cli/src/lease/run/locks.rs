@@ -122,6 +122,7 @@ async fn acquire_one(
         }
     };
 
+    client.first_pause.skip();
     let resuming = async {
         let connected = client.connect(name).await?;
         let resumption = Resumption {

@@ -10,7 +10,8 @@ pub mod redlock;
 mod transport;
 
 use crate::engine::{
-    Capabilities, Context, Engine, EngineFuture, Inspection, Reach, Reply, Request, Usage,
+    AdoptedHold, Capabilities, Context, Engine, EngineFuture, Inspection, Reach, Reply, Request,
+    Usage,
 };
 use crate::error::Error;
 use crate::runtime::Unpoisoned;
@@ -213,6 +214,12 @@ impl Engine for RedisEngine {
 
     fn replies_to_every_request(&self) -> bool {
         true
+    }
+
+    fn adopt(&self, hold: AdoptedHold) {
+        if let Some(recovery) = self.locks.recovery.get() {
+            recovery.adopt(hold, self.locks.runtime.now());
+        }
     }
 
     fn forget(&self, claim: ClaimId) {

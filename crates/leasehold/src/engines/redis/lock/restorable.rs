@@ -1,9 +1,9 @@
 //! What each claim of this client would write back after a loss of data. `recovery` does that.
 
-use crate::engine::{EventSender, Operation, Request};
+use crate::engine::{AdoptedHold, EventSender, Operation, Request};
 use crate::runtime::Unpoisoned;
 use leasehold_core::{ClaimId, Instant, PermitRequest, ReleaseMode, ReqNo, ResourceName, Token};
-use leasehold_wire::recovery::{Restore, RestoreKind};
+use leasehold_wire::recovery::{MIN_COUNTER, Restore, RestoreKind};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use std::sync::Mutex;
@@ -24,6 +24,21 @@ impl Recovery {
             events,
             claims: Mutex::default(),
         }
+    }
+
+    pub(crate) fn adopt(&self, mut hold: AdoptedHold, now: Instant) {
+        let mut claim = RestorableClaim::new(&hold.renewal);
+        claim.permits = hold.permits.unwrap_or(PermitRequest::MUTEX);
+
+        // The store may have lost the token, and a low one would mark a discarded grant.
+        hold.token = hold
+            .token
+            .max(Token::new(0, MIN_COUNTER).expect("it is in range"));
+        claim.on_grant(hold.token, now);
+
+        let id = hold.renewal.claim;
+        claim.adopted = Some(Box::new(hold));
+        self.claims.locked().0.insert(id, claim);
     }
 
     pub(crate) fn forget(&self, claim: ClaimId) {
@@ -47,6 +62,8 @@ pub(super) struct RestorableClaim {
     outdated_claim: ReqNo,
     is_released: bool,
     pub(super) hold: Option<Hold>,
+    /// Set if another client has acquired it.
+    pub(super) adopted: Option<Box<AdoptedHold>>,
     /// The owner and the end of the cooldown behind which it waits.
     pub(super) cooldown: Option<(ClaimId, Instant)>,
     /// True if the store may have a grant that this client has discarded.
@@ -112,6 +129,7 @@ impl RestorableClaim {
             outdated_claim: ReqNo(0),
             is_released: false,
             hold: None,
+            adopted: None,
             cooldown: None,
             has_discarded_grant: false,
             was_sent_back: false,
@@ -238,9 +256,14 @@ impl RestorableClaim {
         };
         let kind = if hold.is_lost {
             RestoreKind::Revoked
+        } else if self.adopted.is_some() {
+            RestoreKind::Detached
         } else {
             RestoreKind::Live
         };
+
+        let adopted = self.adopted.as_ref();
+        let in_record = adopted.map_or(in_record, |hold| hold.permits.is_some());
 
         (!left.is_zero()).then(|| Restore {
             resource,

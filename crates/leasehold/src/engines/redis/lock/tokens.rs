@@ -130,7 +130,7 @@ impl Locks {
     /// and the floor to the counter. Fails if the clock is behind the previous floor, or if a
     /// recovery is open.
     pub(crate) async fn raise_counter(
-        &self,
+        self: &Arc<Locks>,
         conn: &Arc<Connection>,
         resource: &ResourceName,
         deadline: Instant,

@@ -25,7 +25,6 @@ use leasehold_core::Instant;
 use leasehold_wire::{Reply, SlotRange, slot};
 use redis::cmd;
 use rustc_hash::FxHashMap;
-use std::cmp::Reverse;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -361,27 +360,33 @@ impl Cluster {
     }
 
     /// Replaces the slot map with one that a node reported. Returns the new nodes.
-    fn apply_slots(&self, mut ranges: Vec<SlotRange>) -> Vec<Arc<Node>> {
+    fn apply_slots(&self, ranges: Vec<SlotRange>) -> Vec<Arc<Node>> {
         let mut added = Vec::new();
         let mut map = self.map.locked();
         let mut owners = SlotOwners::new();
 
-        // All clients must choose the same keys for a node's recoveries: those of its last range.
-        ranges.sort_by_key(|range| Reverse(range.slots));
-        let mut has_keys: Vec<Arc<Node>> = Vec::new();
+        let mut node_slots: Vec<(Arc<Node>, Vec<(u16, u16)>)> = Vec::new();
 
         for SlotRange { slots, host, port } in ranges {
             let (node, is_new) = self.add_node(&mut map, host.unwrap_or_default(), port);
-            if let Some(tracker) = &node.target.recovery
-                && !has_keys.iter().any(|other| Arc::ptr_eq(other, &node))
-                && let Some(keys) = node.target.space.node_recovery(slots.0, slots.1)
+            match node_slots
+                .iter_mut()
+                .find(|(other, _)| Arc::ptr_eq(other, &node))
             {
-                tracker.set_keys(keys);
-                has_keys.push(Arc::clone(&node));
+                Some((_, ranges)) => ranges.push(slots),
+                None => node_slots.push((Arc::clone(&node), vec![slots])),
             }
 
             owners.assign(slots, Arc::clone(&node));
             added.extend(is_new.then_some(node));
+        }
+
+        for (node, ranges) in node_slots {
+            if let Some(tracker) = &node.target.recovery
+                && let Some(keys) = node.target.space.node_recovery(&ranges)
+            {
+                tracker.set_keys(keys);
+            }
         }
 
         let owns_slots = |node: &Arc<Node>| owners.iter().any(|owner| Arc::ptr_eq(owner, node));

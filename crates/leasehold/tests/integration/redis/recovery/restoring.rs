@@ -267,3 +267,33 @@ async fn holder_keeps_lock_through_restart_of_cluster_node() {
         assert_released(guard).await;
     }
 }
+
+#[tokio::test]
+async fn resumed_hold_is_restored_and_stays_detached() {
+    let server = RedisServer::start();
+    let url = server.plain_url();
+    let acquirer = connect(&url).await;
+    let worker = connect(&url).await;
+    let rival = connect(&url).await;
+    let permit = |client: &Client| client.semaphore("pair", 2).unwrap().ttl(LONG_TTL);
+
+    let mut guards = Vec::new();
+    for (name, lock) in [("job", job(&acquirer)), ("pair", permit(&acquirer))] {
+        let claim = acquire(lock).await.detach().await.unwrap().claim;
+        let hold = worker.detached_hold(name, claim).unwrap();
+        guards.push(hold.resume(LONG_TTL).await.unwrap().unwrap());
+    }
+    acquirer.shutdown().await;
+
+    flush(&server);
+
+    assert!(is_busy(job(&rival)).await);
+    let _second_permit = acquire(permit(&rival)).await;
+    assert!(is_busy(permit(&rival)).await);
+
+    for guard in guards {
+        assert_released(guard).await;
+    }
+    assert!(!is_busy(job(&rival)).await);
+    assert!(!is_busy(permit(&rival)).await);
+}

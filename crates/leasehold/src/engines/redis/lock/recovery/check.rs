@@ -60,7 +60,10 @@ impl Locks {
     ///
     /// If it succeeds, the server's counter is raised. If a recovery stays open, the error says so,
     /// and this client's holds are restored.
-    pub(in super::super) async fn check_recovery(&self, server: &TrackedNode) -> Result<(), Error> {
+    pub(in super::super) async fn check_recovery(
+        self: &Arc<Locks>,
+        server: &TrackedNode,
+    ) -> Result<(), Error> {
         let tracker = &server.tracker;
         let earlier = tracker.checks();
         let mut last = tracker.last_check.lock().await;
@@ -75,7 +78,7 @@ impl Locks {
         result
     }
 
-    async fn check(&self, server: &TrackedNode) -> Result<(), Error> {
+    async fn check(self: &Arc<Locks>, server: &TrackedNode) -> Result<(), Error> {
         let recovery = self.recovery.get().expect("the server is tracked");
         let conn = server.node.driver_conn()?;
         let error = match recovery.take_part(self, server, &conn).await {
@@ -121,7 +124,7 @@ impl Locks {
 impl Recovery {
     async fn take_part(
         &self,
-        locks: &Locks,
+        locks: &Arc<Locks>,
         server: &TrackedNode,
         conn: &Connection,
     ) -> Result<(), Stop> {

@@ -73,7 +73,7 @@ impl Locks {
             .filter_map(|node| node.target.recovery.clone())
             .filter(|tracker| tracker.is_paused() && tracker.keys().is_some())
             .collect();
-        if paused.is_empty() {
+        if paused.is_empty() || first_pause.is_skipped() {
             return;
         }
 

@@ -1,7 +1,7 @@
 //! Writes this client's holds back to a server on which a recovery is open.
 
 use super::TrackedNode;
-use crate::engine::{DeferEvents, Event};
+use crate::engine::{AdoptedHold, DeferEvents, Event};
 use crate::engines::redis::lock::locks::Locks;
 use crate::engines::redis::lock::restorable::Recovery;
 use crate::engines::redis::transport::connection::Connection;
@@ -12,6 +12,7 @@ use crate::runtime::Unpoisoned;
 use leasehold_core::ClaimId;
 use leasehold_wire::Call;
 use leasehold_wire::recovery::{Restore, Restored, restore};
+use std::sync::Arc;
 
 /// The most holds that one script call restores. The server serves no other client meanwhile.
 const MAX_BATCH_SIZE: usize = 500;
@@ -20,7 +21,7 @@ impl Recovery {
     /// Restores what the recovery `id` still needs. Returns false if something is left for later.
     pub(super) async fn restore(
         &self,
-        locks: &Locks,
+        locks: &Arc<Locks>,
         server: &TrackedNode,
         conn: &Connection,
         id: u64,
@@ -65,8 +66,25 @@ impl Recovery {
             let reply = single_reply(reply.await, "restore").ok();
             let statuses = reply.and_then(|reply| Restored::read(&reply).ok());
             is_complete &= self.on_restored(id, &ids, &statuses.unwrap_or_default());
+            self.mark_detached(locks, &ids).await;
         }
         is_complete
+    }
+
+    /// Marks the adopted holds among `ids` as detached again, or a release would only revoke them.
+    async fn mark_detached(&self, locks: &Arc<Locks>, ids: &[ClaimId]) {
+        for &id in ids {
+            let now = locks.runtime.now();
+            let adopted = (self.claims.locked().get_mut(id))
+                .filter(|claim| claim.is_live(now))
+                .and_then(|claim| claim.adopted.clone());
+
+            if let Some(AdoptedHold { mut renewal, .. }) = adopted.map(|hold| *hold) {
+                renewal.deadline = now + IO_TIMEOUT;
+                // If this fails, the next renewal does it.
+                let _ = locks.register_detached(&renewal, renewal.terms.ttl).await;
+            }
+        }
     }
 
     /// Records the statuses of one call, and returns true if all its claims are done.
