@@ -30,4 +30,4 @@ pub use reply::{
     ClaimOutcome, LockState, LockView, Malformed, NativeOutcome, Push, Record, RegistryEntry,
     ReleaseOutcome, RenewOutcome, Reply, WaiterView, counter,
 };
-pub use scripts::{Script, scripts};
+pub use scripts::{Script, preloaded_scripts, scripts};

@@ -123,7 +123,12 @@ pub(crate) static QUORUM_JOIN: Script = script!("quorum_join");
 pub(crate) static PROBE_SHARD: Script = script!("probe_shard");
 pub(crate) static PROBE_PUBLISH: Script = script!("probe_publish");
 
-/// Returns all scripts, for preloading.
+/// Returns the scripts that each connection loads. The others are needed only in a recovery.
+pub fn preloaded_scripts() -> impl Iterator<Item = &'static Script> {
+    scripts().filter(|script| ![RESTORE.name, RECOVERY_CLOSE.name].contains(&script.name))
+}
+
+/// Returns all scripts.
 pub fn scripts() -> impl Iterator<Item = &'static Script> {
     [
         &CLAIM,

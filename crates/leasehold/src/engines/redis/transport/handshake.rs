@@ -18,7 +18,7 @@ use crate::net::dial;
 use crate::runtime::Runtime;
 use leasehold_core::Instant;
 use leasehold_wire::recovery::{MIN_COUNTER, Phase, roll_call};
-use leasehold_wire::{Call, Reply, counter, probe, raise, scripts, slot};
+use leasehold_wire::{Call, Reply, counter, preloaded_scripts, probe, raise, slot};
 use redis::{Cmd, PushInfo, PushKind, Value, cmd};
 use std::io;
 use std::net::SocketAddr;
@@ -249,7 +249,8 @@ impl Handshaker<'_> {
 
         // INFO and SCRIPT LOAD may be forbidden. Each script's source is then sent on first use.
         let mut requests = vec![command(&["INFO", "server"]), command(&["INFO", "memory"])];
-        requests.extend(scripts().map(|script| command(&["SCRIPT", "LOAD", script.source])));
+        requests
+            .extend(preloaded_scripts().map(|script| command(&["SCRIPT", "LOAD", script.source])));
         requests.push(command(&DeleteIfEqual::QUERY));
         requests.push(command(&["SELECT", &self.target.db.to_string()]));
         let fallback_clients = FallbackClients::new(self.target);
