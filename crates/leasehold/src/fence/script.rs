@@ -30,6 +30,7 @@ pub enum FenceError<E> {
     /// The script ran outside a transaction, as on a pool.
     NoTransaction,
     /// The table is missing, the hold is not exclusive, or the function did not execute the script.
+    /// On MySQL, also if the transaction has a snapshot from before the previous holder's commit.
     Invalid(Error),
     /// Any other error of your driver, such as a deadlock or a closed connection.
     Driver(E),
@@ -68,7 +69,10 @@ impl Dialect {
 
         match self {
             Dialect::Postgres => format!("{PROBE};{writes}"),
-            Dialect::MySql => format!("{PROBE};{writes};{MYSQL_END}"),
+            Dialect::MySql => {
+                let checks = mysql_snapshot_checks(fences);
+                format!("{PROBE};{checks};{writes};{MYSQL_END}")
+            }
             Dialect::Sqlite => format!("{writes};{SQLITE_END}"),
         }
     }
@@ -78,13 +82,9 @@ impl Dialect {
             Dialect::Postgres | Dialect::Sqlite => (include_str!("write.sql"), "$1, $2, $3"),
             Dialect::MySql => (include_str!("mysql_guarded_write.sql"), "?, ?, ?"),
         };
-        let lines: Vec<&str> = template
-            .lines()
-            .filter(|line| !line.starts_with("--"))
-            .collect();
 
         let values = format!("{}, {}, '{}'", self.literal(name), fence.token, fence.claim);
-        lines.join("\n").replace(placeholders, &values)
+        without_comments(template).replace(placeholders, &values)
     }
 
     /// Spells a name in digits, so that nothing in it can pass for a quote or a placeholder.
@@ -128,6 +128,9 @@ impl Dialect {
         if mentions("a_newer_holder_has_written") {
             return Err(FenceError::Stale);
         }
+        if self == Dialect::MySql && mentions("leasehold_old_snapshot") {
+            return Err(FenceError::Invalid(Error::config(OLD_SNAPSHOT)));
+        }
         if expected_error.is_some_and(mentions) {
             return Ok(());
         }
@@ -141,6 +144,32 @@ impl Dialect {
         Err(FenceError::Driver(error))
     }
 }
+
+/// Returns statements that fail if the transaction would not see what an earlier holder has written.
+fn mysql_snapshot_checks(fences: &[(&str, Fence)]) -> String {
+    let lock_row = without_comments(include_str!("mysql_lock_row.sql"));
+    let check = without_comments(include_str!("mysql_snapshot_check.sql"));
+
+    let (mut locks, mut checks) = (Vec::new(), Vec::new());
+    for &(name, Fence { token, claim }) in fences {
+        let name = Dialect::MySql.literal(name);
+        let previous = token.as_u64().saturating_sub(1).max(1);
+
+        locks.push(lock_row.replace("?, ?, ?", &format!("{name}, {previous}, '{claim}'")));
+        let with_token = check.replace("<= ?", &format!("<= {token}"));
+        checks.push(with_token.replace('?', &name));
+    }
+    [locks, checks].concat().join(";")
+}
+
+fn without_comments(statement: &str) -> String {
+    let lines = statement.lines().filter(|line| !line.starts_with("--"));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+const OLD_SNAPSHOT: &str = "this transaction read data before the previous holder of the lock had \
+    committed, and would keep seeing that old data: roll back, and retry in a new transaction that \
+    fences before its first read";
 
 const NOT_EXECUTED: &str = "the fence's function reported no error for a script whose last \
     statement fails: execute all statements, and return the driver's error";

@@ -373,6 +373,43 @@ async fn script_runs_through_mysql_async() {
 }
 
 #[tokio::test]
+#[cfg(feature = "_servers")]
+async fn only_a_snapshot_from_before_the_last_commit_fails_on_mysql() {
+    let server = mysql_without_check();
+    let pool = MySqlPool::connect(&server.url("app")).await.unwrap();
+    let client = Client::connect("memory:").await.unwrap();
+    let lock = client.mutex("a").unwrap();
+    let begin = async |has_read: bool| {
+        let mut tx = pool.begin().await.unwrap();
+        if has_read {
+            let read = sqlx::query("SELECT count(*) FROM leasehold_fence");
+            read.execute(&mut *tx).await.unwrap();
+        }
+        tx
+    };
+    let fence = async |mut tx: sqlx::Transaction<'_, sqlx::MySql>| {
+        let guard = lock.acquire().await.unwrap();
+        guard
+            .fence_with(Dialect::MySql, |sql| {
+                sqlx::Executor::execute(&mut *tx, sqlx::AssertSqlSafe(sql))
+            })
+            .await?;
+        tx.commit().await.map_err(FenceError::Driver)
+    };
+
+    // The first round creates the fence's row after the snapshot, and the second changes it.
+    for _ in 0..2 {
+        let (early_reader, early_without_read) = (begin(true).await, begin(false).await);
+        fence(begin(false).await).await.unwrap();
+
+        let error = fence(early_reader).await.unwrap_err();
+        assert!(error.to_string().contains("retry in a new transaction"));
+        fence(early_without_read).await.unwrap();
+        fence(begin(true).await).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn function_that_executes_nothing_is_rejected() {
     let [_, guard] = stale_and_newest("a").await;
 
