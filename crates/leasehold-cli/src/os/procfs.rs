@@ -1,6 +1,14 @@
 //! Describes other processes from `/proc`. Without it, no process is found.
 
+use leasehold::Instant;
 use std::fs;
+use std::time::Duration;
+
+/// The unit of the times in `/proc`, on every architecture that Rust supports.
+const CLOCK_TICK: Duration = Duration::from_millis(10);
+
+/// The kernel's flag for a process that has begun to exit.
+const PF_EXITING: u64 = 4;
 
 /// A process at the time when it was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,6 +25,8 @@ pub struct ProcessEntry {
     pub started_at: u64,
     /// True if it has exited, and its parent has yet to reap it.
     pub is_zombie: bool,
+    /// True from before it closes its files on its way out.
+    pub is_exiting: bool,
 }
 
 impl ProcessEntry {
@@ -34,6 +44,7 @@ impl ProcessEntry {
             name: head.split_once('(')?.1.to_owned(),
             started_at: fields.get(19)?.parse().ok()?,
             is_zombie: fields[0] == "Z",
+            is_exiting: fields.get(6)?.parse::<u64>().ok()? & PF_EXITING != 0,
         })
     }
 
@@ -46,6 +57,11 @@ impl ProcessEntry {
     pub fn refresh(&self) -> Option<ProcessEntry> {
         let current = ProcessEntry::read(self.pid)?;
         (current.started_at == self.started_at && !current.is_zombie).then_some(current)
+    }
+
+    /// Returns the end of the clock tick in which it started, on the deadline clock.
+    pub fn started_before(&self) -> Instant {
+        Instant::from_nanos((self.started_at + 1) * CLOCK_TICK.as_nanos() as u64)
     }
 
     /// Reads the file name of its program. Unlike `name`, this is the interpreter for a script.

@@ -16,6 +16,7 @@ use super::worker::{HoldEnd, TicketWorker};
 use crate::os::{now, spawn_local};
 use crate::output::released::cooldown_warning;
 use crate::output::stderr::print_message;
+use crate::output::view::millis;
 use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use leasehold::internal::Notice;
@@ -36,6 +37,7 @@ pub struct AgentHold {
     /// it: only [`TicketWorker::finish`] does.
     worker: Option<Box<TicketWorker>>,
     extended: Option<ExtendedLocks>,
+    granted_at: Instant,
     min_hold_end: Instant,
     max_hold_end: Instant,
     /// The last deadline that was reported to the client, which may rely on the lock until then.
@@ -103,6 +105,7 @@ impl AgentHold {
         let granted_at = now();
         AgentHold {
             guards,
+            granted_at,
             min_hold_end: granted_at + Duration::from_millis(request.min_hold_ms),
             max_hold_end: request
                 .max_hold_ms
@@ -152,6 +155,27 @@ impl AgentHold {
     /// Returns the guards, sorted by lock name.
     pub fn guards(&self) -> &[Guard] {
         self.guards.guards()
+    }
+
+    /// Returns when the locks were granted.
+    pub fn granted_at(&self) -> Instant {
+        self.granted_at
+    }
+
+    /// Returns when the lease would expire without another renewal.
+    pub fn lease_end(&self) -> Instant {
+        (now() + self.remaining()).min(self.max_hold_deadline())
+    }
+
+    /// True if the locks stay taken for the rest of `max_hold_ms` once the client is gone.
+    pub fn outlives_client(&self) -> bool {
+        self.request.keep_on_exit && self.max_hold_end != Instant::FAR
+    }
+
+    /// Leaves the locks in cooldown for the rest of `max_hold_ms`.
+    pub async fn leave_taken(mut self, client: &Client) {
+        self.request.lock_delay_ms = millis(self.max_hold_end.since(now()));
+        self.abandon(client).await;
     }
 
     /// Returns when the agent may enforce `max_hold_ms`, or [`Instant::FAR`] if there is none. If

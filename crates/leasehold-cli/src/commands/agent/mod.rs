@@ -18,6 +18,7 @@ mod hold;
 mod instance;
 mod lines;
 mod link;
+mod orphans;
 mod presence;
 mod requests;
 mod responses;

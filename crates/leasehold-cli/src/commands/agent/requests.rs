@@ -110,6 +110,8 @@ pub struct AcquireRequest {
     pub label: Option<String>,
     /// False to wait in the store's queue with a claim that no other request shares.
     pub local_queue: Option<bool>,
+    /// True if the lock stays taken until `max_hold_ms` is over, even if its connection closes.
+    pub keep_on_exit: bool,
     /// Copied from the `resume`, if this request was built from its ticket. No `acquire` can set
     /// it.
     #[serde(skip)]
@@ -306,9 +308,10 @@ enum AgentVerb {
 
 /// The fields of `acquire`.
 #[rustfmt::skip]
-const ACQUIRE_FIELDS: [&str; 15] = [
+const ACQUIRE_FIELDS: [&str; 16] = [
     "name", "names", "permits", "shared", "ttl_ms", "wait_ms", "max_hold_ms", "min_hold_ms",
     "lock_delay_ms", "silence_ms", "replicas", "fsync", "label", "local_queue", "members",
+    "keep_on_exit",
 ];
 
 impl AgentVerb {

@@ -156,7 +156,8 @@ impl Subprocesses {
         }
     }
 
-    fn contains(&self, process: &ProcessEntry) -> bool {
+    /// True if the process may have come from the client, and has no other of those above it.
+    pub fn contains(&self, process: &ProcessEntry) -> bool {
         // A connection closes before the kernel gives its process's children a new parent.
         let has_parent = [self.client.pid, self.entrypoint.pid].contains(&process.parent);
 

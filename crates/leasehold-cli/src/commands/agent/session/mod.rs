@@ -33,6 +33,7 @@ use super::responses::{
 };
 use super::subprocesses::Subprocesses;
 use crate::os::peer::ClientConnection;
+use crate::os::procfs::ProcessEntry;
 use crate::os::{now, spawn_local};
 use crate::output::view::{LockView, millis};
 use crate::store::notices;
@@ -74,6 +75,8 @@ pub struct Session {
     notice_task: Cell<Option<JoinHandle<()>>>,
     /// The task of the pending `credentials` request. A later request replaces it.
     refresh_task: Cell<Option<AbortHandle>>,
+    /// The client's process, if `/proc` shows it.
+    process: Option<ProcessEntry>,
     /// Set if the client runs under `leasehold entrypoint`.
     subprocesses: Option<Subprocesses>,
     presence: Rc<Presence>,
@@ -107,6 +110,7 @@ impl Session {
         } = client;
         let present = presence.clients.add(1);
         let (outbox, write) = Outbox::new(output);
+        let process = peer.pid.and_then(ProcessEntry::read);
         let subprocesses = peer.pid.and_then(Subprocesses::of);
 
         let work = async move {
@@ -117,6 +121,7 @@ impl Session {
                     link,
                     outbox,
                     sender,
+                    process,
                     subprocesses,
                     Rc::clone(presence),
                 ));
@@ -143,6 +148,7 @@ impl Session {
         link: Rc<StoreLink>,
         outbox: Outbox,
         losses: UnboundedSender<(u64, LossReason)>,
+        process: Option<ProcessEntry>,
         subprocesses: Option<Subprocesses>,
         presence: Rc<Presence>,
     ) -> Session {
@@ -156,6 +162,7 @@ impl Session {
             wake: Notify::new(),
             notice_task: Cell::new(None),
             refresh_task: Cell::new(None),
+            process,
             subprocesses,
             presence,
         }

@@ -3,11 +3,12 @@
 use super::Session;
 use crate::commands::agent::claims::SessionClaim;
 use crate::commands::agent::hold::{AgentHold, ReleaseResult};
+use crate::commands::agent::orphans::Orphans;
 use crate::commands::agent::presence::CounterGuard;
 use crate::commands::agent::requests::ReleaseRequest;
 use crate::commands::agent::responses::LeaseResponse;
 use crate::commands::agent::worker::HoldEnd;
-use crate::os::spawn_local;
+use crate::os::{now, spawn_local};
 use crate::store::notices;
 use futures_util::future::join_all;
 use leasehold::Instant;
@@ -15,6 +16,9 @@ use leasehold::internal::Notice;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+const ORPHAN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Session {
     pub(super) fn release(self: &Rc<Session>, id: u64, req: &ReleaseRequest, read_at: Instant) {
@@ -91,6 +95,42 @@ impl Session {
         })
     }
 
+    fn leave_taken(&self, hold: AgentHold) -> JoinHandle<()> {
+        let client = self.client();
+        let pending = self.presence.releases.add(hold.guards().len());
+
+        spawn_local(async move {
+            hold.leave_taken(&client).await;
+            drop(pending);
+        })
+    }
+
+    /// Abandons each hold once the processes that the client started during it have exited, or once
+    /// its current lease is over.
+    async fn abandon_after_orphans(&self, holds: Vec<AgentHold>) -> Vec<JoinHandle<()>> {
+        let process = self.process.as_ref();
+        let mut orphans =
+            process.and_then(|client| Orphans::of(client, self.subprocesses.as_ref()));
+        let mut waiting = Vec::from_iter(holds.into_iter().map(|hold| (hold.lease_end(), hold)));
+        let mut releases = Vec::new();
+
+        loop {
+            let newest_start = orphans.as_mut().and_then(Orphans::newest_start);
+            let is_over = |(lease_end, hold): &mut (Instant, AgentHold)| {
+                newest_start.is_none_or(|start| start < hold.granted_at()) || *lease_end <= now()
+            };
+
+            let over = Vec::from_iter(waiting.extract_if(.., is_over).map(|(_, hold)| hold));
+            if !over.is_empty() {
+                releases.push(self.abandon(over));
+            }
+            if waiting.is_empty() {
+                return releases;
+            }
+            sleep(ORPHAN_POLL_INTERVAL).await;
+        }
+    }
+
     /// Cancels the waits and watches of a disconnected client, and abandons its holds.
     pub(super) async fn close(&self, present: CounterGuard) {
         let mut holds = Vec::new();
@@ -101,16 +141,18 @@ impl Session {
             }
         }
 
-        if !holds.is_empty()
-            && let Some(subprocesses) = &self.subprocesses
-        {
-            subprocesses.wait_for_exit().await;
-        }
-        drop(present);
+        let (kept, holds): (Vec<_>, Vec<_>) =
+            holds.into_iter().partition(AgentHold::outlives_client);
+        let mut releases = Vec::from_iter(kept.into_iter().map(|hold| self.leave_taken(hold)));
 
         if !holds.is_empty() {
-            let _ = self.abandon(holds).await;
+            if let Some(subprocesses) = &self.subprocesses {
+                subprocesses.wait_for_exit().await;
+            }
+            releases.extend(self.abandon_after_orphans(holds).await);
         }
+        drop(present);
+        join_all(releases).await;
 
         // A client often exits right after a loss, and disconnecting would cancel its notice.
         if let Some(task) = self.notice_task.take() {
