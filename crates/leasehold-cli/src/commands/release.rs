@@ -1,6 +1,7 @@
 //! `leasehold release`: releases a lock by its claim id, or revokes it.
 
 use crate::args::{Release, parse_claim};
+use crate::lease::steps;
 use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
 use crate::output::released::{NOT_HELD_REASON, release_label, release_text};
@@ -40,7 +41,15 @@ fn release_claim(args: &Release, claim_id: &str) -> Result<Code, Fault> {
     let name = &args.name;
     let claim = parse_claim(claim_id)?;
     let (released, was_live) = with_client(&args.store.to_options(), async |client| {
-        client.detached_hold(name, claim)?.release_or_revoke().await
+        let hold = client.detached_hold(name, claim)?;
+        if !steps::is_running(client, claim).await {
+            return hold.release_or_revoke().await;
+        }
+
+        if !args.store.quiet {
+            print_message("a command still runs under this claim; waiting for it to stop");
+        }
+        Ok((steps::stop_and_release(client, &hold, claim).await?, false))
     })?;
 
     let taken_by = match released {

@@ -5,6 +5,7 @@
 
 use super::nested::{self, OuterRun};
 use super::set::{Lease, LeaseSource};
+use super::steps;
 use crate::args::options::DEFAULT_TTL;
 use crate::output::exit;
 use crate::output::fault::Fault;
@@ -43,6 +44,10 @@ impl Resumption<'_> {
             ttl,
             outer,
         } = self;
+
+        if outer.is_none() {
+            steps::announce(client, claim).await;
+        }
 
         let inspection = client.inspect(name).await?;
         let holder = latest_hold(&inspection, claim);

@@ -7,3 +7,4 @@ mod nested;
 mod pool;
 pub mod run;
 mod set;
+pub mod steps;

@@ -6,6 +6,8 @@
 )]
 
 mod agent_detach;
+#[cfg(target_os = "linux")]
+mod agent_orphans;
 #[cfg(feature = "_servers")]
 mod agent_outage;
 #[cfg(feature = "_servers")]
@@ -58,6 +60,7 @@ mod redlock;
 #[cfg(feature = "_servers")]
 mod rivals;
 mod run;
+mod running_steps;
 mod serve;
 mod service_manager;
 #[cfg(feature = "_servers")]

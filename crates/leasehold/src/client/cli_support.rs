@@ -19,6 +19,15 @@ use std::time::Duration;
 /// of a monitor, so that the monitor does not miss it.
 const MIN_NOTICE_DURATION: Duration = Duration::from_secs(30);
 
+/// The mutex of a ticket is named like a notice of an unknown kind. So listings leave it out, and a
+/// sweep deletes its record once it is unused.
+fn mutex_name(ticket: ClaimId) -> Result<ResourceName, Error> {
+    Ok(ResourceName::stored(&format!(
+        "{}ticket:{ticket}",
+        ResourceName::NOTICE
+    ))?)
+}
+
 impl Client {
     /// Returns [`Client::list`], plus the data from which a monitor infers how holds ended.
     ///
@@ -104,10 +113,18 @@ impl Client {
     /// Same as [`Client::mutex`].
     #[doc(hidden)]
     pub fn ticket_mutex(&self, ticket: ClaimId) -> Result<Lock, Error> {
-        // The mutex is named like a notice of an unknown kind. So listings leave it out, and a sweep
-        // deletes its record once it is unused.
-        let name = ResourceName::stored(&format!("{}ticket:{ticket}", ResourceName::NOTICE))?;
+        let name = mutex_name(ticket)?;
         Lock::from_resource(&self.session, name, PermitRequest::MUTEX)
+    }
+
+    /// True if a process holds or waits for the [`Client::ticket_mutex`] of this claim.
+    ///
+    /// # Errors
+    /// Same as [`Client::inspect`].
+    #[doc(hidden)]
+    pub async fn has_worker(&self, ticket: ClaimId) -> Result<bool, Error> {
+        let state = self.session.driver().inspect(&mutex_name(ticket)?).await?;
+        Ok(!state.holders.is_empty() || !state.waiters.is_empty())
     }
 
     /// Like [`Client::detached_hold`], but takes a name that is already validated. So it also works

@@ -198,6 +198,15 @@ impl DetachedHold {
         Ok((self.send_release(mode).await?, is_live))
     }
 
+    /// Revokes the hold: its holder is notified, and the next grant waits for a release.
+    ///
+    /// # Errors
+    /// Same as [`DetachedHold::release`].
+    #[doc(hidden)]
+    pub async fn revoke(&self) -> Result<Released, Error> {
+        self.send_release(ReleaseMode::Revoke).await
+    }
+
     /// Returns why requests for this lock are timing out, if the cause is known.
     #[doc(hidden)]
     pub fn stall_reason(&self) -> Option<Error> {
