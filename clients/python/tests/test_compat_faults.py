@@ -16,7 +16,7 @@ import redis
 from redis.exceptions import LockNotOwnedError, OutOfMemoryError
 
 import leasehold_lock
-from conftest import LIMIT, SHORT_TTL, Start, eventually
+from conftest import LIMIT, SHORT_TTL, Start, eventually, has_exited
 from drop_in import STYLES, Application, Server, warns_once
 from leasehold_lock._protocol import encode
 from leasehold_lock.compat import _grants, _waiter
@@ -196,8 +196,10 @@ def test_a_stopped_waiter_gets_a_short_ttl(
     child.says("True")
     assert server.admin.ttl("a") > (timeout or DAY) - LIMIT
 
+    agent = child.agent()
     child.kill()
-    eventually(lambda: not server.admin.exists("a"))
+    eventually(lambda: has_exited(agent))
+    assert server.admin.exists("a") == (timeout is not None)
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="needs SIGSTOP")

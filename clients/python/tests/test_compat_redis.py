@@ -185,6 +185,43 @@ def test_unreleased_locks_whose_keys_are_deleted_need_no_descriptors(
     child.says("done")
 
 
+def test_only_a_lock_with_a_timeout_outlives_its_process(
+    start: Start, client: Client, name: str
+) -> None:
+    child = start(f"""
+        import redis, redis.asyncio
+        from leasehold_lock.compat import redis_asyncio
+        from leasehold_lock.compat.redis import Lock
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+        client = redis.Redis.from_url(os.environ["LEASEHOLD_URL"])
+
+        for timeout in (None, 3600, 604_800):
+            assert Lock(client, f"{name}:{{timeout}}", timeout=timeout).acquire()
+        extended = Lock(client, "{name}:extended", timeout=30)
+        assert extended.acquire() and extended.extend(600, replace_ttl=True)
+        with Lock(client, "{name}:released", timeout=3600):
+            pass
+
+        async def main():
+            async with redis.asyncio.from_url(os.environ["LEASEHOLD_URL"]) as client:
+                assert await redis_asyncio.Lock(client, "{name}:async", timeout=900).acquire()
+
+        asyncio.run(main())
+        say("acquired")
+        signal.sigwait([signal.SIGUSR1])
+    """)
+    child.says("acquired")
+    agent = child.agent()
+
+    child.kill(signal.SIGUSR1)
+    eventually(lambda: has_exited(agent))
+
+    assert not client.exists(f"{name}:None", f"{name}:released")
+    for key, timeout in {"3600": 3600, "604800": 604_800, "extended": 600, "async": 900}.items():
+        assert timeout - 4 * LIMIT < client.ttl(f"{name}:{key}") <= timeout + LIMIT, key
+        assert not Lock(client, f"{name}:{key}").acquire(blocking=False)
+
+
 def test_the_extend_script_of_redbeat_replaces_the_time(client: Client, name: str) -> None:
     lock: Any = Lock(client, name, timeout=600)
     lock.lua_extend = client.register_script("return redis.call('pexpire', KEYS[1], ARGV[2])")

@@ -20,7 +20,7 @@ __all__ = ["Lock", "Redis", "install", "url_of"]
 
 
 class Lock(redis.lock.Lock):
-    """A lock with a queue and a fencing token, which is free once its process has exited."""
+    """A lock with a queue and a fencing token. Without a timeout, it ends with its process."""
 
     _was_ineligible = False
 

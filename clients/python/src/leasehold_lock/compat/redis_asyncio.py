@@ -19,7 +19,7 @@ __all__ = ["Lock"]
 
 
 class Lock(redis.asyncio.lock.Lock):
-    """A lock with a queue and a fencing token, which is free once its process has exited.
+    """A lock with a queue and a fencing token. Without a timeout, it ends with its process.
 
     A cancelled `acquire` leaves the queue and holds nothing. A cancelled `release` still releases.
     """
