@@ -365,7 +365,7 @@ impl Cluster {
         let mut map = self.map.locked();
         let mut owners = SlotOwners::new();
 
-        let mut node_slots: Vec<(Arc<Node>, Vec<(u16, u16)>)> = Vec::new();
+        let mut node_slots: Vec<(Arc<Node>, Vec<_>)> = Vec::new();
 
         for SlotRange { slots, host, port } in ranges {
             let (node, is_new) = self.add_node(&mut map, host.unwrap_or_default(), port);
