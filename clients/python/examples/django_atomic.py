@@ -1,7 +1,7 @@
 """A lock around Django's `atomic()`: `python examples/django_atomic.py DATABASE_FILE`.
 
-Inside `atomic()`, the lock would be released before the commit, and the next holder would read the
-old balance. `durable=True` raises if an outer transaction (ATOMIC_REQUESTS) would delay the commit.
+The next holder must not read the balance before the commit. `durable=True` raises if an outer
+transaction (ATOMIC_REQUESTS) would delay that commit, and with it the release of the lock.
 """
 
 import os

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import math
 import pickle
 import threading
@@ -84,12 +83,11 @@ def test_work_that_comes_after_a_decorated_call_gets_one_warning(
     locks: Locks, name: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     rows = locks.lock(name)(lambda: (row for row in (1, 2)))
-    task = locks.lock(name)(lambda: asyncio.sleep(0, "done"))
 
     for _ in range(2):
-        assert (list(rows()), asyncio.run(task())) == ([1, 2], "done")
+        assert list(rows()) == [1, 2]
 
-    assert caplog.text.count("runs without the lock") == 2
+    assert caplog.text.count("runs without the lock") == 1
 
 
 def test_threads_sharing_a_lock_exclude_each_other(locks: Locks, name: str) -> None:

@@ -104,8 +104,8 @@ def test_a_pool_is_one_attempt_named_after_its_member(
 ) -> None:
     pool = locks.pool(name, ["a", "b"])
 
-    with locks.lock(f"{name}:a"), pool, pool.try_acquire():
-        pass
+    with locks.lock(f"{name}:a"), pool, pool.try_acquire() as held:
+        assert held is None
 
     names = [f"{name}:a", f"{name}:b", name]
     assert backend.values("leasehold.acquire", "leasehold.lock.name") == names

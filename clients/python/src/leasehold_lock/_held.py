@@ -98,9 +98,13 @@ class BaseHeld:
         back. Otherwise newer holders wait until the transaction ends. Raise `InvalidRequest`
         outside a transaction, and for a reader or a holder of only some permits.
 
-        A function should return its driver's cursor or row count. Otherwise a warning is logged
-        once, or `InvalidRequest` is raised if it returns a lazy query. It should not roll back
-        after an error, since the check for a transaction may use statements that fail.
+        On MySQL, also raise it if the transaction has a snapshot from before the previous holder's
+        commit. A session of SQLAlchemy reads its entities again, and is rejected if it has changed
+        an outdated one.
+
+        A function should return its driver's cursor or row count. Otherwise it gets a statement
+        that must fail, and `InvalidRequest` is raised unless it raises that error. It should not
+        roll back after an error, since the check for a transaction may use such statements too.
 
         Without an argument, return the token and the claim in one value, for a resource that
         compares them itself. Of several locks, they are those of the first name.
@@ -323,6 +327,10 @@ def release(hold: Hold) -> None:
     A hold is orphaned if its agent may have died with it. A new agent then frees its lock.
     """
     try:
+        # A postponed release cannot reveal a loss, which must still fail the transaction.
+        if hold.transactions:
+            run(hold.refresh())
+
         call = hold.begin_release()
         if call:
             call.connection.wait(call)

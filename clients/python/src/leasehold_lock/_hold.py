@@ -57,8 +57,10 @@ class Hold(Lease):
     """The `release` or `detach` that was sent."""
     threads = 0
     """How many calls of `to_thread` run."""
+    transactions = 0
+    """How many open transactions of Django have written under it."""
     is_release_due = False
-    """Whether the last of those threads is to release it."""
+    """Whether the last of those threads and transactions is to release it."""
     unawaited_fences = 0
     """How many asynchronous calls of `fence` have not begun to run."""
     has_fenced = False
@@ -204,8 +206,8 @@ class Hold(Lease):
         with connection.mutex:
             if self.state is not HELD:
                 return None
-            if self.threads:
-                # A thread of `to_thread` still works under the lock, and releases it at its end.
+            if self._is_in_use():
+                # A thread or a transaction still works under the lock, and releases it at its end.
                 self.is_release_due = True
                 return None
             self.release()
@@ -252,7 +254,7 @@ class Hold(Lease):
             if self.is_detached:
                 return  # a release would free a lock whose ticket `detach` may yet return
             self.finishes_job = False
-            if self.threads:
+            if self._is_in_use():
                 self.is_release_due = True
                 return
             self.release()
@@ -283,14 +285,34 @@ class Hold(Lease):
         """Return whether the caller must now perform a postponed release."""
         with self.connection.mutex:
             self.threads -= 1
-            return self.is_release_due and not self.threads
+            return self.is_release_due and not self._is_in_use()
+
+    def enter_transaction(self) -> None:
+        """Postpone every release until `leave_transaction`."""
+        with self.connection.mutex:
+            self.transactions += 1
+
+    def leave_transaction(self) -> bool:
+        """Return whether the caller must now perform a postponed release."""
+        with self.connection.mutex:
+            self.transactions -= 1
+            return self.is_release_due and not self._is_in_use()
+
+    def withdraw_release(self) -> None:
+        """Give a hold whose release is postponed to a new block."""
+        with self.connection.mutex:
+            self.is_release_due = False
+            self.sections.clear()  # a release through the handle leaves its section here
+
+    def _is_in_use(self) -> bool:
+        return bool(self.threads or self.transactions)
 
     def is_orphaned(self) -> bool:
         """Return whether its agent may have died with it, so that a release frees it (rule 13)."""
         connection = self.connection
         if not (self.can_free and connection.was_cut and self.has_claim()):
             return False
-        is_last_user = not self.is_closed and not self.threads and connection.is_ours()
+        is_last_user = not self.is_closed and not self._is_in_use() and connection.is_ours()
         return is_last_user and "instance" in connection.greeting
 
     def has_claim(self) -> bool:

@@ -13,17 +13,18 @@ and `run_async` do the waiting.
 from __future__ import annotations
 
 import asyncio
-import functools
-import inspect
 import sys
 import threading
 import weakref
-from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine
 from math import inf
-from types import TracebackType
+from types import FrameType, TracebackType
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar, cast, overload
 
+from . import _django as django
 from . import _flows as flows
+from ._bytecode import is_with_without_as
+from ._decorator import decorate
 from ._errors import InvalidRequest, NotHeld
 from ._fence_call import require_awaited
 from ._flows import Acquisition, Connect
@@ -34,13 +35,15 @@ from ._lease import LOST
 from ._members import full_name
 from ._options import Duration, Terms, fields
 from ._pool import Pool
-from ._protocol import Message, log, now
+from ._protocol import Message, now
 from ._section import PairedExit, Section, task_owner, thread_owner
 from ._tasks import run_async
 from ._threads import Flow, run
 
 P = ParamSpec("P")
 R = TypeVar("R")
+
+_UNTESTED_RESULT = "write `with lock.try_acquire() as held:` and then `if held:`"
 
 
 class Scope:
@@ -79,7 +82,11 @@ class BaseLock:
             pool = self._scope.pool
             # `on_lost` needs a background thread, and the shared connection already has one.
             connect = pool.shared if self._terms.get("on_lost") else pool.for_thread
-            if not run(self._acquire(section, request, connect, Held)) and raises_busy:
+            if transactions := django.open_transactions():
+                flow = self._acquire_in_transactions(section, request, connect, transactions)
+            else:
+                flow = self._acquire(section, request, connect, Held)
+            if not run(flow) and raises_busy:
                 raise run(flows.busy(pool, connect, self.name, request))
 
             self._sections[section] = None
@@ -112,6 +119,54 @@ class BaseLock:
         except BaseException:
             section.abort()
             raise
+
+    def _acquire_in_transactions(
+        self,
+        section: Section,
+        request: Message,
+        connect: Connect,
+        transactions: list[django.OuterTransaction],
+    ) -> Flow[bool]:
+        """Do what `_acquire` does, inside of Django's `atomic()`."""
+        pool = self._scope.pool
+        kept = (each.find_kept(pool, self._kind) for each in transactions)
+        can_wait_forever = "wait_ms" not in request and "ticket" not in request
+
+        if hold := next(filter(None, kept), None):
+            yield from self._reenter(section, hold)
+        elif can_wait_forever and any(each.delays_release() for each in transactions):
+            yield from self._acquire_or_give_up(section, request, connect)
+        elif not (yield from self._acquire(section, request, connect, Held)):
+            return False
+
+        for transaction in transactions:
+            transaction.watch(section.held._hold, self._kind)
+        return True
+
+    def _reenter(self, section: Section, hold: Hold) -> Flow[None]:
+        """Give the section a hold that a transaction has kept after an earlier block."""
+        section.hold = hold
+        hold.withdraw_release()
+        yield from hold.check(0.0)
+
+        hold.sections.add(section)
+        section.held = Held(hold)
+        if self._terms.get("reentrant"):
+            self._remember(section.owner(), section.held)
+        if callback := self._terms.get("on_lost"):
+            hold.on_lost(callback, is_option=True)
+
+    def _acquire_or_give_up(
+        self, section: Section, request: Message, connect: Connect
+    ) -> Flow[None]:
+        """Raise `Busy` even for `acquire()`, whose caller expects no timeout and tests nothing."""
+        request = request | fields({"timeout": django.ACQUIRE_TIMEOUT})
+        if (yield from self._acquire(section, request, connect, Held)):
+            return
+
+        error = yield from flows.busy(self._scope.pool, connect, self.name, request)
+        error.args = (f"{error}; {django.TIMEOUT_REASON}",)
+        raise error
 
     def _acquire(
         self, section: Section, request: Message, connect: Connect, handle: type[Held | AsyncHeld]
@@ -248,33 +303,6 @@ class BaseLock:
         section.open(self._sections, task_owner())
         return self._enter_async(section, self._request)
 
-    def _decorate(self, work: Callable[..., Any]) -> Callable[..., Any]:
-        if inspect.isgeneratorfunction(work) or inspect.isasyncgenfunction(work):
-            raise TypeError("a generator goes on after its call: use `with` inside of it")
-        has_warned = False
-
-        async def locked_task(*args: Any, **kwargs: Any) -> Any:
-            async with self as held:
-                return await work(*args, **kwargs) if held else self._skip(work)
-
-        def locked(*args: Any, **kwargs: Any) -> Any:
-            nonlocal has_warned
-            with self as held:
-                result = work(*args, **kwargs) if held else self._skip(work)
-
-            # Another decorator may hide that the function is asynchronous. This is no error, since
-            # a function may also do its work, and return a generator of the results.
-            if not has_warned and isinstance(result, Coroutine | Generator | AsyncGenerator):
-                has_warned = True
-                log.warning("%r runs without the lock: take the lock inside of it", result)
-            return result
-
-        return functools.wraps(work)(locked_task if inspect.iscoroutinefunction(work) else locked)
-
-    def _skip(self, work: object) -> Any:
-        name = getattr(work, "__qualname__", work)
-        log.info("skipped %s: the lock %r is busy", name, self.name)
-
     def __getstate__(self) -> dict[str, Any]:
         return {**self.__dict__, "_sections": {}}  # a copy holds nothing
 
@@ -312,7 +340,7 @@ class Lock(BaseLock):
 
     def __call__(self, work: Callable[P, R]) -> Callable[P, R]:
         """Run each call of a function under the lock."""
-        return cast(Callable[P, R], self._decorate(work))
+        return decorate(self, work)
 
     def acquire(
         self,
@@ -461,11 +489,21 @@ class TryLock(BaseLock):
 
     _raises_busy = False
 
-    if TYPE_CHECKING:
+    def __enter__(self) -> Held | None:
+        section = self._entering(sys._getframe(1))
+        held: Held | None = self._enter(section, self._request, self._raises_busy)
+        return held
 
-        def __enter__(self) -> Held | None: ...
+    def __aenter__(self) -> Coroutine[Any, Any, AsyncHeld | None]:
+        section = self._entering(sys._getframe(1))
+        section.open(self._sections, task_owner())
+        return self._enter_async(section, self._request)
 
-        async def __aenter__(self) -> AsyncHeld | None: ...
+    def _entering(self, frame: FrameType) -> Section:
+        # Such a block would also run while the lock is busy.
+        if is_with_without_as(frame):
+            raise TypeError(_UNTESTED_RESULT)
+        return Section.entering(frame)
 
     @overload
     def __call__(
@@ -477,11 +515,11 @@ class TryLock(BaseLock):
 
     def __call__(self, work: Callable[..., Any]) -> Callable[..., Any]:
         """Run each call of a function under the lock. While it is busy, calls return `None`."""
-        return self._decorate(work)
+        return decorate(self, work)
 
     def __bool__(self) -> NoReturn:
         # Otherwise `if lock.try_acquire():` would always be true, and lock nothing.
-        raise TypeError("write `with lock.try_acquire() as held:` and then `if held:`")
+        raise TypeError(_UNTESTED_RESULT)
 
 
 class DetachedLock(BaseLock):

@@ -1,0 +1,174 @@
+"""Keeps a lock until the end of a Django transaction in which its block has written.
+
+Released before the commit, the lock would let the next holder read the old data.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+from ._errors import InvalidRequest
+from ._flows import names
+from ._held import release
+from ._hold import Hold
+from ._pool import Pool
+from ._protocol import Message, now
+
+ACQUIRE_TIMEOUT = 30.0
+"""How many seconds a transaction that keeps a lock waits for another one without a timeout.
+
+Two transactions that take their locks in opposite orders would otherwise wait forever.
+"""
+
+TIMEOUT_REASON = (
+    "this transaction keeps an earlier lock until its commit, so it may be in a deadlock: retry "
+    "it, or take the locks outside of atomic()"
+)
+_OTHER_KIND = (
+    "this transaction keeps {!r} until its commit, as another kind of lock or in another set: "
+    "take the locks outside of atomic()"
+)
+
+_COMMENT = re.compile(r"/\*.*?\*/|--[^\n]*", re.DOTALL)
+_READ = re.compile(r"[\s(]*(SELECT|SHOW|SET|SAVEPOINT|RELEASE|ROLLBACK)\b", re.IGNORECASE)
+_READ_WITH_SUBQUERIES = re.compile(
+    r"\s*WITH\b(?!.*\b(INSERT|UPDATE|DELETE|MERGE)\b)", re.IGNORECASE | re.DOTALL
+)
+
+
+def open_transactions() -> list[OuterTransaction]:
+    """Return the transactions of this thread, one for each database with an open `atomic()`."""
+    connections = getattr(sys.modules.get("django.db"), "connections", None)
+    if connections is None or not sys.modules["django.conf"].settings.configured:
+        return []
+    if sys.modules["django"].VERSION < (4, 2):
+        return []
+
+    return [
+        _transaction_of(connection)
+        for connection in connections.all(initialized_only=True)
+        if _will_end(connection)
+    ]
+
+
+def _will_end(connection: Any) -> bool:
+    """Return whether a transaction is open that Django itself commits or rolls back."""
+    if not connection.in_atomic_block or not connection.commit_on_exit:
+        return False
+    # A `TestCase` never commits, so the lock would stay held for the rest of the test.
+    return not any(block._from_testcase for block in connection.atomic_blocks)
+
+
+def _transaction_of(connection: Any) -> OuterTransaction:
+    for wrapper in connection.execute_wrappers:
+        if isinstance(wrapper, OuterTransaction):
+            return wrapper
+
+    # Django removes the application's wrappers from the end of this list.
+    transaction = OuterTransaction(connection.execute_wrappers)
+    connection.execute_wrappers.insert(0, transaction)
+    _call_at_end(connection, transaction.end)
+    return transaction
+
+
+def _call_at_end(connection: Any, function: Callable[[], None]) -> None:
+    """Call a function after the commit or the rollback."""
+
+    def on_commit() -> None:
+        finalizer()
+
+    # Django has no hook for a rollback, but it drops the callbacks for the commit then.
+    finalizer = weakref.finalize(on_commit, function)
+    finalizer.atexit = False
+
+    # Unlike with `on_commit`, it belongs to no savepoint, and precedes the application's callbacks,
+    # which may fail or need the lock.
+    connection.run_on_commit.insert(0, (set(), on_commit, False))
+
+
+class OuterTransaction:
+    """The locks that were acquired in one transaction. Django passes it each statement."""
+
+    def __init__(self, wrappers: list[object]) -> None:
+        self._wrappers = wrappers
+        self._watched: dict[Hold, Message] = {}
+        """The kind of each hold that has not written yet."""
+        self._kept: list[Hold] = []
+        self._kept_by_name: dict[object, tuple[Hold, Message]] = {}
+
+    def watch(self, hold: Hold, kind: Message) -> None:
+        """Keep a hold until the transaction ends, if it writes before its release."""
+        self._watched[hold] = kind
+
+    def __call__(self, execute: Callable[..., object], sql: object, *details: object) -> object:
+        """Execute a statement, as one of the connection's `execute_wrappers`."""
+        # A fence makes the next holder wait for the commit by itself.
+        self._watched = {
+            hold: kind
+            for hold, kind in self._watched.items()
+            if hold.is_live() and not hold.has_fenced
+        }
+
+        if self._watched and not _is_read(sql):
+            while self._watched:
+                self._keep(*self._watched.popitem())
+        return execute(sql, *details)
+
+    def _keep(self, hold: Hold, kind: Message) -> None:
+        self._kept.append(hold)
+        hold.enter_transaction()
+
+        # A ticket serves only once, so a resumed lock is not entered again.
+        if "ticket" not in kind:
+            for name in names(kind):
+                self._kept_by_name[_identify(hold.pool, name)] = hold, kind
+
+    def delays_release(self) -> bool:
+        """Return whether it keeps a lock whose block has ended."""
+        return any(hold.is_release_due for hold in self._kept)
+
+    def find_kept(self, pool: Pool, kind: Message) -> Hold | None:
+        """Return the hold of an ended block, which a new block for the same lock must re-enter."""
+        if "ticket" in kind:
+            return None
+
+        for name in names(kind):
+            hold, kept_kind = self._kept_by_name.get(_identify(pool, name), (None, None))
+            # `min_hold` keeps this transaction out too.
+            if hold is None or not hold.is_release_due or now() < hold.cooldown_end:
+                continue
+            if kept_kind != kind or hold.is_downgraded:
+                raise InvalidRequest(_OTHER_KIND.format(name))
+            return hold
+        return None
+
+    def end(self) -> None:
+        """Perform the releases that have waited for this transaction."""
+        self._wrappers.remove(self)
+        due = [hold for hold in self._kept if hold.leave_transaction()]
+
+        try:
+            for hold in due:
+                release(hold)
+        except BaseException:
+            for hold in due:
+                hold.abandon()
+            raise
+
+
+def _identify(pool: Pool, name: str) -> object:
+    """Return a key for a lock that is equal for all clients of its store."""
+    return pool.agent.path, pool.hello.get("url"), name
+
+
+def _is_read(sql: object) -> bool:
+    """Return whether a statement looks like one that writes nothing."""
+    if not isinstance(sql, str):
+        return False
+
+    statement = _COMMENT.sub(" ", sql)
+    return bool(_READ.match(statement) or _READ_WITH_SUBQUERIES.match(statement))

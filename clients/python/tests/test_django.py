@@ -1,0 +1,275 @@
+"""A lock inside Django's `atomic()`. `suites/languages` tries the fence."""
+
+from __future__ import annotations
+
+import time
+import unittest
+from collections.abc import Iterator
+
+import django
+import pytest
+from django import test
+from django.conf import settings
+from django.db import connection, connections, transaction
+
+import leasehold_lock
+from conftest import BUSY_TIMEOUT, KINDS
+from leasehold_lock import POSTGRES_FENCE_TABLE, Busy, InvalidRequest, Locks, Lost, _django
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _databases(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    folder = tmp_path_factory.mktemp("django")
+    databases = {
+        alias: {"ENGINE": "django.db.backends.sqlite3", "NAME": folder / alias}
+        for alias in ("default", "shop")
+    }
+    settings.configure(DATABASES=databases)
+    django.setup()
+
+    for alias in databases:
+        execute("CREATE TABLE account AS SELECT 100 AS balance", alias)
+    execute(POSTGRES_FENCE_TABLE)
+    yield
+    connections.close_all()
+
+
+def execute(sql: str, alias: str = "default") -> None:
+    with connections[alias].cursor() as cursor:
+        cursor.execute(sql)
+
+
+def withdraw(alias: str = "default") -> None:
+    execute("UPDATE account SET balance = balance - 10", alias)
+
+
+def is_held(locks: Locks, name: str) -> bool:
+    return bool(locks.inspect(name).holders)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("is_rolled_back", [False, True])
+def test_a_write_keeps_the_lock_until_the_transaction_ends(
+    locks: Locks, name: str, kind: str, is_rolled_back: bool
+) -> None:
+    with transaction.atomic():
+        with KINDS[kind](locks, name):
+            withdraw()
+
+        assert is_held(locks, name)
+        transaction.set_rollback(is_rolled_back)
+
+    assert not is_held(locks, name)
+    assert connection.execute_wrappers == []
+
+
+def test_an_error_frees_the_lock_only_after_the_rollback(locks: Locks, name: str) -> None:
+    with pytest.raises(KeyError), transaction.atomic():
+        try:
+            with transaction.atomic(), locks.lock(name):
+                withdraw()
+                raise KeyError
+        finally:
+            assert is_held(locks, name)
+
+    assert not is_held(locks, name)
+
+
+def test_a_release_through_the_handle_waits_for_the_commit(locks: Locks, name: str) -> None:
+    lock = locks.lock(name)
+
+    with transaction.atomic():
+        for _ in range(2):
+            assert lock.acquire()
+            withdraw()
+            lock.held.release()
+
+        assert is_held(locks, name)
+
+    assert not is_held(locks, name)
+    assert lock.held is None
+
+
+def test_a_closed_connection_frees_the_lock(locks: Locks, name: str) -> None:
+    with transaction.atomic():
+        with locks.lock(name):
+            withdraw()
+        connection.close()
+
+    assert not is_held(locks, name)
+
+
+def test_the_lock_is_free_before_the_callbacks_of_the_commit(locks: Locks, name: str) -> None:
+    seen = []
+
+    with transaction.atomic():
+        transaction.on_commit(lambda: seen.append(is_held(locks, name)))
+        with locks.lock(name):
+            withdraw()
+
+    assert seen == [False]
+
+
+def test_the_lock_waits_for_each_database_that_it_wrote_to(locks: Locks, name: str) -> None:
+    with transaction.atomic("shop"):
+        with transaction.atomic(), locks.lock(name):
+            withdraw()
+            withdraw("shop")
+
+        assert is_held(locks, name)
+
+    assert not is_held(locks, name)
+
+
+def test_the_same_transaction_re_enters_the_lock(locks: Locks, url: str, name: str) -> None:
+    with transaction.atomic():
+        with locks.lock(name) as first:
+            withdraw()
+        with leasehold_lock.connect(url) as other, other.lock(name).try_acquire() as second:
+            assert second == first
+
+        assert is_held(locks, name)
+
+    assert not is_held(locks, name)
+
+
+def test_a_re_entered_lock_may_outlast_the_transaction(locks: Locks, name: str) -> None:
+    lock = locks.lock(name)
+
+    with transaction.atomic():
+        with lock:
+            withdraw()
+        lock.acquire()
+
+    lock.held.check()
+    lock.release()
+    assert not is_held(locks, name)
+
+
+def test_an_open_block_or_a_cooldown_is_not_re_entered(locks: Locks, name: str) -> None:
+    lock = locks.lock(name, min_hold=600)
+
+    with transaction.atomic():
+        with lock:
+            withdraw()
+            assert not lock.acquire(blocking=False)
+
+        assert not lock.acquire(blocking=False)
+
+
+def test_a_kept_lock_cannot_be_taken_as_another_kind(locks: Locks, name: str) -> None:
+    with transaction.atomic():
+        with locks.lock(name):
+            withdraw()
+
+        with pytest.raises(InvalidRequest, match="outside of atomic"):
+            locks.lock_all([name, f"{name}:too"]).acquire()
+        with locks.lock_all([f"{name}:a", f"{name}:b"]):
+            pass
+
+
+def test_a_loss_inside_the_block_still_raises(locks: Locks, name: str) -> None:
+    with pytest.raises(Lost), transaction.atomic(), locks.lock(name, max_hold=2.5):
+        withdraw()
+        time.sleep(3)
+
+
+def test_only_a_transaction_that_keeps_a_lock_gives_up(
+    locks: Locks, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_django, "ACQUIRE_TIMEOUT", 0.0)
+    busy = locks.lock(f"{name}:busy", max_hold=BUSY_TIMEOUT)
+    locks.lock(f"{name}:taken").acquire()
+
+    with transaction.atomic():
+        busy.acquire()
+        assert locks.lock(busy.name).acquire()  # waits until `max_hold` is over
+
+        with locks.lock(name):
+            withdraw()
+
+        assert not locks.lock(f"{name}:taken").acquire(timeout=0.01)
+        with pytest.raises(Busy, match="may be in a deadlock"):
+            locks.lock(f"{name}:taken").acquire()
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT balance FROM account",
+        "/* view */ select 'UPDATE'",
+        "WITH rich AS (SELECT * FROM account) SELECT * FROM rich",
+    ],
+)
+def test_a_block_that_only_reads_releases_at_once(locks: Locks, name: str, query: str) -> None:
+    with transaction.atomic():
+        withdraw()
+        with locks.lock(name), transaction.atomic():
+            execute(query)
+        withdraw()
+
+        assert not is_held(locks, name)
+
+
+def test_a_write_behind_a_subquery_keeps_the_lock(locks: Locks, name: str) -> None:
+    with transaction.atomic():
+        with locks.lock(name):
+            execute("WITH fee AS (SELECT 1)\nUPDATE account SET balance = 1")
+
+        assert is_held(locks, name)
+
+
+def test_a_fenced_block_releases_at_once(locks: Locks, name: str) -> None:
+    with transaction.atomic():
+        with locks.lock(name) as held:
+            held.fence(connection)
+            withdraw()
+
+        assert not is_held(locks, name)
+
+
+def test_a_write_to_another_database_keeps_no_lock(locks: Locks, name: str) -> None:
+    with transaction.atomic():
+        with locks.lock(name):
+            withdraw("shop")
+
+        assert not is_held(locks, name)
+
+
+def test_a_block_that_has_written_can_detach(locks: Locks, name: str) -> None:
+    with transaction.atomic(), locks.lock(name) as held:
+        withdraw()
+        ticket = held.detach(600)
+
+    with transaction.atomic():
+        with locks.resume(ticket):
+            withdraw()
+
+        assert is_held(locks, name)
+
+    assert not is_held(locks, name)
+
+
+def test_the_application_keeps_its_own_wrappers(locks: Locks, name: str) -> None:
+    lock = locks.lock(name)
+
+    with transaction.atomic():
+        with connection.execute_wrapper(lambda *_: pytest.fail("it has been removed")):
+            lock.acquire()
+        withdraw()
+        lock.release()
+
+        assert is_held(locks, name)
+
+
+def test_a_test_case_of_django_releases_at_once(locks: Locks, name: str) -> None:
+    class Withdrawal(test.TestCase):  # type: ignore[misc]
+        def test_view(self) -> None:
+            with transaction.atomic(), locks.lock(name):
+                withdraw()
+
+            assert not is_held(locks, name)
+
+    result = unittest.TestSuite([Withdrawal("test_view")]).run(unittest.TestResult())
+
+    assert (result.testsRun, result.errors, result.failures) == (1, [], [])
