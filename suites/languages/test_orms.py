@@ -5,12 +5,14 @@ from __future__ import annotations
 import re
 import subprocess
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 import psycopg
 import pytest
+from pymysql.cursors import Cursor, SSCursor
 
 from builds import CLIENTS
 from leasehold_lock import Database, Fence, Held, InvalidRequest, Locks, Lost, _protocol
@@ -456,10 +458,10 @@ def test_a_rollback_before_a_new_transaction_gets_a_warning(
     assert teller.warnings.count("rolled back") == 1
 
 
-def rolling_back(execute: Callable[[str], object], connection: Any) -> Callable[[str], None]:
-    def execute_or_roll_back(sql: str) -> None:
+def rolling_back(execute: Callable[[str], object], connection: Any) -> Callable[[str], object]:
+    def execute_or_roll_back(sql: str) -> object:
         try:
-            execute(sql)
+            return execute(sql)
         except Exception:
             connection.rollback()
             raise
@@ -484,6 +486,84 @@ def test_python_accepts_a_function_that_rolls_back(
     assert (bank.balance(), bank.tokens()) == (90, {LOCK: held.token})
 
 
+@pytest.mark.parametrize(("server", "database"), [("postgres", "postgres"), ("mariadb", "mysql")])
+def test_python_rejects_a_rollback_without_results(
+    server: str, database: Database, url_of: UrlOf, held: Held
+) -> None:
+    bank = Bank(url_of(server))
+    bank.reset()
+
+    def silent(sql: str) -> None:
+        cursor.execute(sql)
+
+    with closing(bank.connect()) as connection:
+        cursor = connection.cursor()
+        cursor.execute("BEGIN")
+        with pytest.raises(InvalidRequest, match="return the cursor or the row count"):
+            held.fence(database, rolling_back(silent, connection))
+
+    assert bank.tokens() == {}
+
+
+@pytest.mark.parametrize("form", ["connection", "function"])
+@pytest.mark.parametrize("cursor_class", [Cursor, SSCursor])
+def test_python_rejects_only_an_old_snapshot(
+    url_of: UrlOf, held: Held, form: str, cursor_class: type[Cursor]
+) -> None:
+    bank = Bank(url_of("mariadb"))
+    bank.reset()
+
+    def fence_after_a_read(commit_meanwhile: Callable[[], object]) -> None:
+        with closing(bank.connect()) as connection:
+            connection.cursorclass = cursor_class
+            cursor = connection.cursor()
+            cursor.execute("BEGIN")
+            cursor.execute("SELECT balance FROM account")
+            cursor.fetchall()
+            commit_meanwhile()
+
+            target = (connection,) if form == "connection" else ("mysql", cursor.execute)
+            held.fence(*target)
+            held.fence(*target)
+
+    # The first earlier holder creates the row, and the second changes it.
+    for token in (1, 2):
+        with pytest.raises(InvalidRequest, match="retry in a new transaction"):
+            fence_after_a_read(partial(bank.record_holder, LOCK, token))
+
+    fence_after_a_read(partial(bank.record_holder, "another lock"))
+
+    with pytest.raises(Lost):
+        fence_after_a_read(partial(bank.record_holder, LOCK))
+
+
+def test_python_takes_no_snapshot_before_it_has_all_rows(url_of: UrlOf, locks: Locks) -> None:
+    bank = Bank(url_of("mariadb"))
+    bank.reset()
+    statement = bank.statement("b", token=1)
+
+    def read_balance() -> object:
+        with locks.lock_all(["a", "b"]) as held, closing(bank.connect()) as connection:
+            connection.begin()
+            held.fence(connection)
+
+            cursor = connection.cursor()
+            cursor.execute("SELECT balance FROM account")
+            return cursor.fetchone()
+
+    with ThreadPoolExecutor() as threads, closing(bank.connect()) as previous:
+        cursor = previous.cursor()
+        cursor.execute("BEGIN")
+        cursor.execute(statement.sql, statement.parameters)
+
+        balance = threads.submit(read_balance)
+        eventually(bank.has_blocked_statement)
+        cursor.execute("UPDATE account SET balance = 50")
+        cursor.execute("COMMIT")
+
+    assert balance.result() == (50,)
+
+
 def test_python_fences_in_a_pipeline(url_of: UrlOf, held: Held) -> None:
     bank = Bank(url_of("postgres"))
     bank.reset()
@@ -502,9 +582,7 @@ def test_python_fences_in_a_pipeline(url_of: UrlOf, held: Held) -> None:
     assert bank.balance() == 90
 
 
-def test_python_warns_of_hidden_errors_on_mariadb(
-    url_of: UrlOf, held: Held, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_python_rejects_hidden_errors_on_mariadb(url_of: UrlOf, held: Held) -> None:
     bank = Bank(url_of("mariadb"))
     bank.reset()
     bank.record_holder(LOCK)
@@ -517,14 +595,11 @@ def test_python_warns_of_hidden_errors_on_mariadb(
     with closing(bank.connect()) as connection:
         cursor = connection.cursor()
         cursor.execute("BEGIN")
-        held.fence("mysql", catching)
+        with pytest.raises(InvalidRequest, match="do not catch its errors"):
+            held.fence("mysql", catching)
 
-    assert "do not catch its errors" in caplog.text
 
-
-def test_python_warns_of_a_repeated_fence_only_if_stale(
-    url_of: UrlOf, held: Held, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_python_rejects_a_repeated_fence_only_if_stale(url_of: UrlOf, held: Held) -> None:
     bank = Bank(url_of("mariadb"))
     bank.reset()
 
@@ -541,14 +616,13 @@ def test_python_warns_of_a_repeated_fence_only_if_stale(
 
         cursor.execute("SELECT token FROM leasehold_fence")
         assert cursor.fetchone() == (held.token,)
-        assert FUNCTION_WARNING not in caplog.text
 
         cursor.execute("UPDATE leasehold_fence SET token = token + 1, claim = 'newer'")
-        held.fence("mysql", catching)
+        with pytest.raises(InvalidRequest, match="do not catch its errors"):
+            held.fence("mysql", catching)
 
         cursor.execute("SELECT token FROM leasehold_fence")
         assert cursor.fetchone() == (held.token + 1,)
-        assert "do not catch its errors" in caplog.text
 
 
 @pytest.mark.parametrize("character_set", ["utf8mb4", "utf16"])

@@ -158,6 +158,8 @@ def test_drivers_get_the_parameters_in_their_style() -> None:
         ("mysql_table.sql", MYSQL_FENCE_TABLE),
         ("mysql_write.sql", Fence(7, "").mysql("a", "qmark").sql),
         ("mysql_guarded_write.sql", re.sub(r"\$\d", "?", _fence.MYSQL_GUARDED_WRITE)),
+        ("mysql_lock_row.sql", re.sub(r"\$\d", "?", _fence.MYSQL_LOCK_ROW)),
+        ("mysql_snapshot_check.sql", re.sub(r"\$\d", "?", _fence.MYSQL_SNAPSHOT_CHECK)),
         ("write.lua", _fence.REDIS_WRITE),
         ("read.lua", _fence.REDIS_READ),
     ],

@@ -13,14 +13,14 @@ from unittest.mock import AsyncMock, Mock
 
 import asyncpg
 import pytest
-from sqlalchemy import MetaData, Table, create_engine, text
+from sqlalchemy import create_engine, text
 from sqlalchemy.ext.asyncio import (
     AsyncEngine,
     async_scoped_session,
     async_sessionmaker,
     create_async_engine,
 )
-from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from sqlalchemy.orm import scoped_session, sessionmaker
 
 from leasehold_lock import Database, Fence, InvalidRequest, Locks, Lost, _protocol
 
@@ -221,21 +221,6 @@ def test_scoped_sessions_are_accepted(
     engine.dispose()
 
     assert sorted(fenced(database)) == [name, f"{name}:async"]
-
-
-@pytest.mark.usefixtures("database")
-def test_only_a_session_with_another_bind_gets_a_warning(
-    locks: Locks, name: str, file: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    default, other = create_engine(f"sqlite:///{file}"), create_engine("sqlite://")
-    account = Table("account", MetaData())
-
-    for bind, is_warned in [(default, False), (other, True)]:
-        with locks.lock(name) as held, Session(default, binds={account: bind}) as session:
-            held.fence(session)
-
-        assert ("default bind" in caplog.text) == is_warned
-    default.dispose()
 
 
 def test_an_async_function_may_return_its_coroutine(

@@ -6,6 +6,7 @@ import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Iterator
 from contextlib import closing
+from functools import partial
 
 import peewee
 import pytest
@@ -38,21 +39,19 @@ def count_rows(database: sqlite3.Connection, table: str) -> int:
 
 @pytest.mark.parametrize("kind", ["postgres", "mysql"])
 @pytest.mark.parametrize("result", [None, 0, -1, True, "INSERT INTO"])
-def test_each_function_without_a_row_count_gets_one_warning(
-    held: Held, kind: Database, result: object, caplog: pytest.LogCaptureFixture
+def test_a_function_without_a_write_or_an_error_is_rejected(
+    held: Held, kind: Database, result: object
 ) -> None:
     async def without_await(sql: str) -> object:
         return result
 
     async def main() -> None:
         await held.fence(kind, without_await)
-        await held.fence(kind, lambda _sql: result)
 
-    asyncio.run(main())
-    asyncio.run(main())
-
-    assert caplog.text.count("may have executed nothing") == 2
-    assert caplog.text.count(f"function: {__file__}:") == 2
+    with pytest.raises(InvalidRequest, match="execute each statement"):
+        asyncio.run(main())
+    with pytest.raises(InvalidRequest, match="A test double can return 1"):
+        held.fence(kind, lambda _sql: result)
 
 
 def test_a_function_that_executes_nothing_fails_on_sqlite(held: Held) -> None:
@@ -68,51 +67,16 @@ def test_a_generator_function_is_rejected(held: Held) -> None:
         yield sql
 
     for lazy in (generate, generate_async):
-        with pytest.raises(InvalidRequest, match="a generator"):
+        with pytest.raises(InvalidRequest, match="execute each statement"):
             held.fence("postgres", lazy)
 
 
-def test_a_function_may_return_a_generator_of_rows(
-    held: Held, caplog: pytest.LogCaptureFixture
-) -> None:
-    rows: list[list[int]] = []
-
-    held.fence("postgres", lambda _sql: (tuple(row) for row in rows))
-
-    assert "may have executed nothing" in caplog.text
-
-
-def test_a_raw_query_of_django_is_rejected_unless_it_ran(
-    held: Held, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # A real query would need Django's settings, which a process can configure only once.
-    monkeypatch.setattr(RawQuerySet, "iterator", lambda _query: iter([]))
-
-    def evaluate(sql: str) -> object:
-        query = RawQuerySet(sql, using="default")
-        list(query)
-        return query
-
-    held.fence("postgres", evaluate)
-
-    with pytest.raises(InvalidRequest, match="returned a query"):
-        held.fence("postgres", lambda sql: RawQuerySet(sql, using="default"))
-
-
-def test_a_raw_query_of_peewee_is_rejected_unless_it_ran(held: Held) -> None:
+def test_the_lazy_query_of_an_orm_is_rejected(held: Held) -> None:
     class Stock(peewee.Model):
         pass
 
-    def evaluate(_sql: str) -> object:
-        query = peewee.RawQuery("SELECT 1")
-        query.execute(shop)
-        return query
-
-    with closing(peewee.SqliteDatabase(":memory:")) as shop:
-        held.fence("postgres", evaluate)
-
-    for lazy in (Stock.raw, peewee.SQL):
-        with pytest.raises(InvalidRequest, match="returned a query"):
+    for lazy in (Stock.raw, peewee.SQL, partial(RawQuerySet, using="default")):
+        with pytest.raises(InvalidRequest, match="execute each statement"):
             held.fence("postgres", lazy)
 
 
@@ -241,4 +205,18 @@ def test_a_function_may_return_the_query_that_it_has_executed(held: Held) -> Non
     held.fence("postgres", execute)
 
     assert "ROLLBACK TO SAVEPOINT leasehold_proof" in statements
-    assert "leasehold_fence" in statements[-1]
+
+
+def test_a_function_on_mysql_gets_a_row_only_from_tidb(held: Held) -> None:
+    checks = []
+
+    def execute(sql: str) -> int:
+        if sql.startswith("SELECT"):
+            checks.append("INTO @" in sql)
+        if "INTO @" in sql:
+            raise RuntimeError(1064, "You have an error in your SQL syntax")
+        return 1
+
+    held.fence("mysql", execute)
+
+    assert checks == [True, False]

@@ -58,6 +58,21 @@ VALUES(token),
       * 9223372036854775807),
   claim = VALUES(claim)"""
 
+# Locks a row without changing it. A new row gets the token before the writer's, so that the write
+# itself changes it.
+MYSQL_LOCK_ROW = """INSERT INTO leasehold_fence (resource, token, claim) VALUES ($1, $2, $3)
+ON DUPLICATE KEY UPDATE resource = resource"""
+
+# Fails if the transaction's snapshot, which the inner query reads, lacks the commit of an earlier
+# holder. The product then overflows, and the error quotes "leasehold_old_snapshot". A stale holder
+# passes, and its write fails.
+MYSQL_SNAPSHOT_CHECK = """\
+SELECT LENGTH(CONCAT(_ascii X'6c65617365686f6c645f6f6c645f736e617073686f74', newest.token))
+  * (COALESCE((SELECT seen.token FROM leasehold_fence AS seen WHERE seen.resource = $1), 0) \
+<> newest.token AND newest.token <= $2)
+  * 9223372036854775807
+FROM leasehold_fence AS newest WHERE newest.resource = $1 FOR UPDATE"""
+
 # KEYS[1] is the value, and KEYS[2] has "TOKEN CLAIM" of its newest holder. ARGV has the caller's
 # token, its claim, and for a write the new value.
 _REDIS_CHECK = """\

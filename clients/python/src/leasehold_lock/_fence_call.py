@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, get_args
 
 from . import _drivers as drivers
+from . import _sqlalchemy as sqlalchemy
 from ._coroutines import OptionalCoroutine
 from ._drivers import Database, Execute, Transaction
 from ._errors import InvalidRequest
@@ -47,7 +48,8 @@ def fence_with(hold: Hold, fences: Fences, database: Any, execute: Execute) -> A
     if not callable(execute):
         raise InvalidRequest(f"execute must be a function, got {type(execute).__name__}")
 
-    steps = checked_fence_steps(Transaction(database, execute), fences, is_repeat=hold.has_fenced)
+    transaction = Transaction(database, execute, reads_rows=False)
+    steps = checked_fence_steps(transaction, fences, is_repeat=hold.has_fenced)
     hold.has_fenced = True
 
     if (pending := _run(steps, execute)) is not None:
@@ -77,9 +79,16 @@ def _must_be_awaited(hold: Hold, run: Callable[[], Coroutine[Any, Any, None]]) -
     return OptionalCoroutine(start)
 
 
-def _fence_sync(connection: object, fences: Fences) -> None:
+def _fence_sync(target: object, fences: Fences) -> None:
+    session = sqlalchemy.session_of(target)
+    connection = target if session is None else sqlalchemy.connection_of(session)
+
     transaction = drivers.transaction_of(connection)
     _run(fence_steps(transaction, fences), transaction.execute)
+
+    # Only now has every earlier holder finished its transaction.
+    if session is not None:
+        sqlalchemy.discard_old_data(session)
 
 
 async def _fence_async(connection: Any, fences: Fences) -> None:

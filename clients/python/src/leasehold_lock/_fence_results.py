@@ -1,37 +1,36 @@
 """Judges by its results whether the function in `held.fence(database, function)` executes SQL.
 
-A lazy query builder, or a wrapper without its `await`, reports no error and would let every stale
-holder pass. A statement that must fail would expose it, but would also break correct functions:
-those that roll back after an error, that report errors late, or that are test doubles. So only a
-function that would otherwise be rejected gets one.
+A lazy query builder, a wrapper without its `await`, or one that catches errors would let every
+stale holder pass. A statement that must fail exposes them, but also breaks correct functions: those
+that roll back after an error, that report errors late, or that are test doubles. So only a function
+whose result shows no write gets one.
 """
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Mapping
 
-from ._drivers import Execute, Transaction, is_lazy_query, is_mock, row_count
+from ._drivers import Execute, Transaction, is_mock, is_pipelined, row_count
 from ._errors import InvalidRequest
 from ._fence import Fence
 from ._fence_steps import Steps, fence_steps, rewrite_on_mysql, succeeds
-from ._fence_warnings import warn_of_function
 
-_LAZY_RESULT = (
-    "the function that was passed to fence() returned a query or a generator instead of a result: "
-    "execute each statement, as with Peewee's execute_sql and not raw, and return the row count"
+_NO_ERROR_REPORT = (
+    "the function that was passed to fence() reported neither a written row nor the error of a "
+    "statement that fails: execute each statement, as with Peewee's execute_sql and not raw, await "
+    "it if the driver is async, and do not catch its errors. A test double can return 1"
 )
-_NO_ROW_COUNT = (
-    "the function that was passed to fence() reported no written row, so it may have executed "
-    "nothing: execute each statement, await it if the driver is async, do not catch its errors, "
-    "and return the cursor or the row count. A test double can return 1"
+_ROLLED_BACK = (
+    "the function that was passed to fence() reported no written row, and rolled back after the "
+    "error that then tests it: return the cursor or the row count, or raise errors without "
+    "rolling back"
 )
 
 
 def checked_fence_steps(
     transaction: Transaction, fences: Mapping[str, Fence], *, is_repeat: bool
 ) -> Steps[None]:
-    """Do what `fence_steps` does, reject a lazy function, and warn about a doubtful one."""
+    """Do what `fence_steps` does, and reject a function with which a stale holder would pass."""
     execute = transaction.execute
     results = yield from fence_steps(transaction, fences)
     if is_mock(execute):
@@ -41,7 +40,7 @@ def checked_fence_steps(
     counts = [_count_rows(result, execute) for result in results]
 
     for name, result, count in zip(fences, results, counts, strict=False):
-        if is_mock(result) or count > 0:
+        if count > 0 or is_mock(result) or is_pipelined(result):
             continue
 
         # MySQL does not count a row that an earlier fence of this hold has given the same values.
@@ -51,12 +50,8 @@ def checked_fence_steps(
             if _count_rows(rewritten, execute) > 0:
                 continue
 
-        if is_lazy_query(result) or _is_own_generator(result, execute):
-            yield from _require_error_report()
-            # The function may have reacted to that error with a rollback, which undoes the fence.
-            yield from fence_steps(transaction, fences)
-            return
-        warn_of_function(execute, _NO_ROW_COUNT)
+        yield from _require_error_report()
+        return
 
 
 def _count_rows(result: object, execute: Execute) -> int:
@@ -65,18 +60,12 @@ def _count_rows(result: object, execute: Execute) -> int:
 
 
 def _require_error_report() -> Steps[None]:
-    """Reject the function, unless it executes the query that it returns."""
+    """Reject the function, unless it raises the error of a statement that must fail."""
     yield "SAVEPOINT leasehold_proof"
     if (yield from succeeds("RELEASE SAVEPOINT leasehold_expects_this_error")):
-        raise InvalidRequest(_LAZY_RESULT)
+        raise InvalidRequest(_NO_ERROR_REPORT)
 
-    # This fails if the function has rolled back, so that no earlier write is lost silently.
-    yield "ROLLBACK TO SAVEPOINT leasehold_proof"
+    # A rollback by the function has also undone the fence, and any earlier writes.
+    if not (yield from succeeds("ROLLBACK TO SAVEPOINT leasehold_proof")):
+        raise InvalidRequest(_ROLLED_BACK)
     yield "RELEASE SAVEPOINT leasehold_proof"
-
-
-def _is_own_generator(result: object, execute: Execute) -> bool:
-    """Return whether the function's body never ran. Any other generator may yield a result."""
-    if inspect.isgenerator(result):
-        return inspect.isgeneratorfunction(execute)
-    return inspect.isasyncgenfunction(execute)

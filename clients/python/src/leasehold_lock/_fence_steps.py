@@ -12,11 +12,12 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Generator, Mapping
+from dataclasses import replace
 from typing import TypeVar
 
 from ._drivers import Database, Execute, Transaction
 from ._errors import InvalidRequest, LockError, Lost
-from ._fence import MYSQL_GUARDED_WRITE, WRITE, Fence
+from ._fence import MYSQL_GUARDED_WRITE, MYSQL_LOCK_ROW, MYSQL_SNAPSHOT_CHECK, WRITE, Fence
 from ._fence_warnings import warn_of_function
 
 T = TypeVar("T")
@@ -42,6 +43,11 @@ _ROLLED_BACK = (
     "transaction expects, which undid any earlier writes and fences of that transaction: raise "
     "errors without rolling back, or pass the driver's connection"
 )
+_OLD_SNAPSHOT = (
+    "this transaction read data before the previous holder of the lock had committed, and would "
+    "keep seeing that old data: roll back, and retry in a new transaction that fences before its "
+    "first read"
+)
 _NO_TABLE = "the table leasehold_fence is missing: create it as the fencing guide shows"
 
 _SQLITE_EMPTY_WRITE = "UPDATE leasehold_fence SET token = token WHERE 0"
@@ -60,6 +66,9 @@ def fence_steps(transaction: Transaction, fences: Mapping[str, Fence]) -> Steps[
     try:
         if not transaction.is_certain:
             has_reported_error = yield from _require_transaction(transaction, handled)
+
+        if transaction.database == "mysql":
+            yield from _require_current_snapshot(transaction, fences, handled)
 
         for name, fence in fences.items():
             result = yield from _write(transaction.database, name, fence, handled)
@@ -164,6 +173,42 @@ def _is_in_mysql_transaction(handled: Handled) -> Steps[bool]:
     return False
 
 
+def _require_current_snapshot(
+    transaction: Transaction, fences: Mapping[str, Fence], handled: Handled
+) -> Steps[None]:
+    """Reject a MySQL transaction whose snapshot is older than the previous holder's commit."""
+    # The first check takes a snapshot if there is none, so all earlier holders must have finished.
+    for name, fence in fences.items():
+        before = Fence(max(fence.token - 1, 1), fence.claim)
+        yield _with_values(MYSQL_LOCK_ROW, "mysql", name, before)
+
+    try:
+        for name, fence in fences.items():
+            yield _snapshot_check(name, fence, returns_row=transaction.reads_rows)
+    except Exception as error:
+        if _mentions(error, "leasehold_old_snapshot", handled):
+            raise InvalidRequest(_OLD_SNAPSHOT) from error
+        if transaction.reads_rows or not _mentions(error, r"\b1064\b|SQL syntax", handled):
+            raise
+    else:
+        return
+
+    # TiDB has no `SELECT ... INTO`. The function may have rolled back after that error.
+    yield from _require_transaction(transaction, handled)
+    yield from _require_current_snapshot(replace(transaction, reads_rows=True), fences, handled)
+
+
+def _snapshot_check(name: str, fence: Fence, *, returns_row: bool) -> str:
+    statement = MYSQL_SNAPSHOT_CHECK.replace("$1", _literal("mysql", name))
+    statement = statement.replace("$2", f"{fence.token:d}")
+    if returns_row:
+        return statement
+
+    # An unread row makes the next statement of an unbuffered cursor fail. But a variable pins the
+    # connection in a proxy, so only a function gets this form.
+    return statement.replace("\nFROM ", "\nINTO @leasehold_snapshot_check FROM ")
+
+
 def _require_sqlite_transaction(execute: Execute, handled: Handled) -> Steps[bool]:
     outlasts_error = yield from _keeps_sqlite_savepoint_across_error(handled)
 
@@ -239,17 +284,21 @@ def rewrite_on_mysql(name: str, fence: Fence) -> Steps[object]:
 
 def _write(database: Database, name: str, fence: Fence, handled: Handled) -> Steps[object]:
     template = MYSQL_GUARDED_WRITE if database == "mysql" else WRITE
-    claim = _literal(database, fence.claim)
-    if database == "mysql":
-        claim = f"_ascii {claim}"  # the column may have a wide character set
-    values = f"{_literal(database, name)}, {fence.token:d}, {claim}"
 
     try:
-        return (yield template.replace("$1, $2, $3", values))
+        return (yield _with_values(template, database, name, fence))
     except Exception as error:
         if _mentions(error, "a_newer_holder_has_written", handled):
             raise _stale(name) from error
         raise
+
+
+def _with_values(template: str, database: Database, name: str, fence: Fence) -> str:
+    claim = _literal(database, fence.claim)
+    if database == "mysql":
+        claim = f"_ascii {claim}"  # the column may have a wide character set
+
+    return template.replace("$1, $2, $3", f"{_literal(database, name)}, {fence.token:d}, {claim}")
 
 
 def _literal(database: Database, text: str) -> str:

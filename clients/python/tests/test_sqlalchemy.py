@@ -1,0 +1,206 @@
+"""What `held.fence(session)` does with the entities that the session has loaded before."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+
+import pytest
+from sqlalchemy import Engine, ForeignKey, create_engine, func, select
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import (
+    DeclarativeBase,
+    Mapped,
+    Session,
+    column_property,
+    mapped_column,
+    relationship,
+    selectinload,
+)
+
+from leasehold_lock import POSTGRES_FENCE_TABLE, Held, InvalidRequest, Locks
+
+WITHDRAW = "UPDATE account SET balance = balance - 10"
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Payment(Base):
+    __tablename__ = "payment"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    account_id: Mapped[int] = mapped_column(ForeignKey("account.id"))
+    cents: Mapped[int]
+
+
+class Account(Base):
+    __tablename__ = "account"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    balance: Mapped[int]
+    lottery_number: Mapped[int] = column_property(func.random())
+    payments: Mapped[list[Payment]] = relationship(cascade="all", lazy="raise")
+
+
+@pytest.fixture
+def engine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engine]:
+    engine = create_engine(f"sqlite:///{tmp_path_factory.mktemp('sqlalchemy')}/bank")
+    Base.metadata.create_all(engine)
+    commit(engine, POSTGRES_FENCE_TABLE)
+    commit(engine, "INSERT INTO account VALUES (7, 100)")
+    commit(engine, "INSERT INTO payment VALUES (1, 7, 5)")
+    yield engine
+    engine.dispose()
+
+
+@pytest.fixture
+def session(engine: Engine) -> Iterator[Session]:
+    with Session(engine) as session:
+        yield session
+
+
+@pytest.fixture
+def held(locks: Locks, name: str) -> Iterator[Held]:
+    with locks.lock(name) as held:
+        yield held
+
+
+def commit(engine: Engine, sql: str) -> None:
+    with engine.begin() as connection:
+        connection.exec_driver_sql(sql)
+
+
+def load_with_payments(session: Session) -> Account:
+    return session.get_one(Account, 7, options=[selectinload(Account.payments)])
+
+
+def test_a_clean_entity_is_read_again(engine: Engine, session: Session, held: Held) -> None:
+    account = session.get_one(Account, 7)
+    commit(engine, WITHDRAW)
+
+    held.fence(session)
+
+    assert account.balance == 90
+
+
+@pytest.mark.parametrize("expire_on_commit", [True, False])
+def test_a_deleted_row_is_no_longer_found(
+    engine: Engine, session: Session, held: Held, expire_on_commit: bool
+) -> None:
+    session.expire_on_commit = expire_on_commit
+    payment = session.get_one(Payment, 1)
+    commit(engine, "DELETE FROM payment")
+
+    held.fence(session)
+
+    assert session.get(Payment, 1) is None
+    assert payment not in session
+
+
+@pytest.mark.parametrize("sql", [WITHDRAW, "DELETE FROM account"])
+def test_a_change_to_an_outdated_entity_is_rejected(
+    engine: Engine, session: Session, held: Held, sql: str
+) -> None:
+    session.get_one(Account, 7).balance -= 10
+    commit(engine, sql)
+
+    with pytest.raises(InvalidRequest, match="Account was changed before the fence"):
+        held.fence(session)
+
+
+def test_the_deletion_of_an_outdated_entity_is_rejected(
+    engine: Engine, session: Session, held: Held
+) -> None:
+    session.delete(session.get_one(Payment, 1))
+    commit(engine, "UPDATE payment SET cents = 6")
+
+    with pytest.raises(InvalidRequest, match="Payment was changed"):
+        held.fence(session)
+
+
+def test_the_deletion_of_a_current_entity_is_kept(session: Session, held: Held) -> None:
+    session.delete(load_with_payments(session))
+
+    held.fence(session)
+    session.commit()
+
+    assert (session.get(Account, 7), session.get(Payment, 1)) == (None, None)
+
+
+def test_a_change_to_a_current_entity_is_kept(session: Session, held: Held) -> None:
+    account = session.get_one(Account, 7)
+    account.balance -= 10
+
+    held.fence(session)
+    session.commit()
+
+    assert account.balance == 90
+
+
+@pytest.mark.parametrize("expire_on_commit", [True, False])
+def test_the_changed_child_of_an_outdated_entity_is_kept(
+    engine: Engine, session: Session, held: Held, expire_on_commit: bool
+) -> None:
+    session.expire_on_commit = expire_on_commit
+    account = load_with_payments(session)
+    account.payments[0].cents = 6
+    commit(engine, WITHDRAW)
+
+    held.fence(session)
+
+    assert account.balance == 90
+    assert session.scalars(select(Payment.cents)).all() == [6]
+
+
+def test_a_new_child_of_an_outdated_entity_is_kept(
+    engine: Engine, session: Session, held: Held
+) -> None:
+    account = load_with_payments(session)
+    account.payments.append(Payment(cents=6))
+    commit(engine, WITHDRAW)
+
+    held.fence(session)
+
+    assert account.balance == 90
+    assert session.scalars(select(Payment.cents)).all() == [5, 6]
+
+
+def test_an_entity_stays_readable_without_expire_on_commit(engine: Engine, held: Held) -> None:
+    with Session(engine, expire_on_commit=False) as session:
+        account = session.get_one(Account, 7)
+        commit(engine, WITHDRAW)
+
+        held.fence(session)
+        session.commit()
+
+    assert account.balance == 90
+
+
+def test_an_async_session_needs_no_lazy_load(engine: Engine, held: Held) -> None:
+    async def main() -> None:
+        async_engine = create_async_engine(engine.url.set(drivername="sqlite+aiosqlite"))
+        try:
+            async with AsyncSession(async_engine) as session:
+                account = await session.run_sync(load_with_payments)
+                commit(engine, WITHDRAW)
+                commit(engine, "INSERT INTO payment VALUES (2, 7, 10)")
+
+                await held.fence(session)
+
+                assert account.balance == 90
+                assert [payment.cents for payment in account.payments] == [5, 10]
+        finally:
+            await async_engine.dispose()
+
+    asyncio.run(main())
+
+
+def test_only_a_session_with_another_bind_is_rejected(engine: Engine, held: Held) -> None:
+    with Session(engine, binds={Account: engine}) as session:
+        held.fence(session)
+
+    with Session(create_engine("sqlite://"), binds={Account: engine}) as session:
+        with pytest.raises(InvalidRequest, match="default bind"):
+            held.fence(session)
+
+        held.fence(session.connection(bind_arguments={"mapper": Account}))
