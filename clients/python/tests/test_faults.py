@@ -46,16 +46,16 @@ def test_a_forked_child_does_not_hold_the_lock_of_its_parent(start: Start, name:
         child.says(line)
 
 
-def test_a_forked_child_does_not_keep_the_lock_of_a_killed_parent(
+def test_a_forked_daemon_does_not_keep_the_lock_of_a_killed_parent(
     start: Start, locks: Locks, name: str
 ) -> None:
     parent = start(f"""
         with locks.lock({name!r}) as held:
-            child = os.fork()
-            if child == 0:
+            if os.fork() == 0:
+                os.setsid()  # the agent would wait for a child in the session
+                say(os.getpid())
                 time.sleep(60)
                 os._exit(0)
-            say(child)
             time.sleep(60)
     """)
     child = int(parent.line())
@@ -319,7 +319,10 @@ def test_a_subprocess_does_not_inherit_the_lock(start: Start, locks: Locks, name
     child = start(f"""
         import subprocess
         with locks.lock({name!r}):
-            sleep = subprocess.Popen(["sleep", "60"], close_fds=False, stdout=subprocess.DEVNULL)
+            # The agent would wait for a child in the session.
+            sleep = subprocess.Popen(
+                ["sleep", "60"], close_fds=False, stdout=subprocess.DEVNULL, start_new_session=True
+            )
             say(sleep.pid)
             sleep.wait()
     """)

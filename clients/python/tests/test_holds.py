@@ -328,19 +328,24 @@ def test_a_child_neither_has_nor_releases_the_holds_of_its_parent(
         child.says(line)
 
 
-def test_a_child_that_never_uses_locks_does_not_keep_those_of_a_killed_parent(
+def test_a_daemon_that_never_uses_locks_does_not_keep_those_of_a_killed_parent(
     start: Start, locks: Locks, name: str
 ) -> None:
     parent = start(f"""
         with locks.lock({name!r}, ttl=600):
-            if ctypes.PyDLL(None).fork(): say("forked")
+            if ctypes.PyDLL(None).fork() == 0:
+                os.setsid()  # the agent would wait for a child in the session
+                say(os.getpid())
             time.sleep(600)
     """)
-    parent.says("forked")
+    daemon = int(parent.line())
 
-    parent.kill()
+    try:
+        parent.kill()
 
-    assert locks.lock(name).acquire(timeout=LIMIT)
+        assert locks.lock(name).acquire(timeout=LIMIT)
+    finally:
+        os.kill(daemon, signal.SIGKILL)
 
 
 def test_the_first_lock_waits_for_a_store_that_is_down(tmp_path: Path) -> None:

@@ -240,19 +240,24 @@ def test_an_agent_ignores_the_signals_of_thread_dumps_and_reloads(pipes: Pipes, 
     assert pipes.ask(id=3, do="release", hold=2)["for_ms"] > 0
 
 
-def test_a_forked_child_does_not_keep_the_lock_of_a_killed_client(
+def test_a_forked_daemon_does_not_keep_the_lock_of_a_killed_client(
     start: Start, agent: str, pipes: Pipes, name: str
 ) -> None:
     code = """
-    if ctypes.CDLL(None).fork():
-        say("forked")
+    if ctypes.CDLL(None).fork() == 0:
+        os.setsid()  # the agent would wait for a child in the session
+        say(os.getpid())
     time.sleep(600)
     """
     client = start(RAW_CLIENT + code, NAME=name, SOCKET=agent)
-    client.says("forked")
-    client.kill()
+    daemon = int(client.line())
 
-    assert "token" in pipes.ask(id=2, do="acquire", name=name, wait_ms=int(LIMIT * 900))
+    try:
+        client.kill()
+
+        assert "token" in pipes.ask(id=2, do="acquire", name=name, wait_ms=int(LIMIT * 900))
+    finally:
+        os.kill(daemon, signal.SIGKILL)
 
 
 def test_the_documented_shapes_have_every_field(pipes: Pipes, name: str) -> None:
