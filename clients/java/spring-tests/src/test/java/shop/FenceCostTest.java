@@ -18,7 +18,7 @@ class FenceCostTest {
 
   @ParameterizedTest
   @EnumSource(names = {"POSTGRESQL", "MARIADB"})
-  void aFenceCostsOneStatement(Database database) throws Exception {
+  void aFenceCostsOneWrite(Database database) throws Exception {
     try (RedisServer redis = RedisServer.start();
         App app = Pool.start(database.create(), redis.url(), Scopes.class)) {
       Scopes scopes = app.bean(Scopes.class);

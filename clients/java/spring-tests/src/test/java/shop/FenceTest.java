@@ -58,7 +58,7 @@ class FenceTest {
   @BeforeParameterizedClassInvocation
   static void start(Database database) throws Exception {
     redis = RedisServer.start();
-    app = Pool.start(database.create(), redis.url(), Scopes.class);
+    app = Pool.start(database.create(), redis.url() + "?recovery=off", Scopes.class);
     sql = app.bean(JdbcTemplate.class);
     scopes = app.bean(Scopes.class);
     statements = app.bean(Pool.class).fenceStatements;

@@ -47,7 +47,9 @@ class Pool {
   private Connection counting(Connection connection) {
     MethodBeforeAdvice count =
         (method, arguments, target) -> {
-          if (Arrays.toString(arguments).contains("INTO leasehold_fence")) {
+          String sql = Arrays.toString(arguments);
+          boolean onlyLocksRow = sql.contains("resource = resource");
+          if (sql.contains("INTO leasehold_fence") && !onlyLocksRow) {
             fenceStatements.incrementAndGet();
           }
         };

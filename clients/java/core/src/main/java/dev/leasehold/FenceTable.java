@@ -10,6 +10,7 @@ import java.sql.Statement;
 import java.util.Arrays;
 import java.util.Collection;
 import java.util.Comparator;
+import java.util.List;
 import java.util.Locale;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
@@ -108,8 +109,13 @@ public final class FenceTable {
 
   private static void write(Connection connection, SqlDialect dialect, Collection<Fence> fences)
       throws SQLException {
+    List<Fence> sorted = fences.stream().sorted(ORDER).toList();
+    if (dialect == SqlDialect.MYSQL) {
+      MysqlSnapshot.requireCurrent(connection, sorted);
+    }
+
     try (PreparedStatement statement = connection.prepareStatement(dialect.write)) {
-      for (Fence fence : fences.stream().sorted(ORDER).toList()) {
+      for (Fence fence : sorted) {
         execute(statement, fence);
       }
     }

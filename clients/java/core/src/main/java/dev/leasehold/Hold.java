@@ -41,12 +41,13 @@ public interface Hold extends AutoCloseable {
 
   /**
    * Makes the connection's transaction safe from stale holders. Call it before the first read. It
-   * runs one statement per lock on the {@link FenceTable}, and newer holders then wait until the
-   * transaction ends. Roll back after any exception.
+   * runs one statement per lock on the {@link FenceTable}, or three on MySQL and MariaDB, and newer
+   * holders then wait until the transaction ends. Roll back after any exception.
    *
    * @throws LockLostException with {@link LossReason#STALE} if a newer holder has written
    * @throws InvalidRequestException in auto-commit mode, without the table, or for a reader or a
-   *     holder of only some permits
+   *     holder of only some permits. On MySQL and MariaDB, also if the transaction has read data
+   *     before an earlier holder's commit
    * @throws UnsupportedRequestException if the database is unknown
    * @throws SQLException for any other error of the database, such as a timeout
    */

@@ -50,6 +50,30 @@ enum SqlDialect {
         ELSE 0 END
       """);
 
+  /**
+   * Locks a row without changing it. A new row gets the token before the writer's, so that the
+   * write itself changes it. Its parameters are the resource, that token and the claim.
+   */
+  static final String MYSQL_LOCK_ROW =
+      """
+      INSERT INTO leasehold_fence (resource, token, claim) VALUES (?, ?, ?)
+      ON DUPLICATE KEY UPDATE resource = resource
+      """;
+
+  /**
+   * Fails if the transaction's snapshot, which the inner query reads, lacks the commit of an
+   * earlier holder. The product then overflows, and the error quotes {@code
+   * leasehold_old_snapshot}. A stale holder passes, and its write fails. Its parameters are the
+   * resource, token and resource.
+   */
+  static final String MYSQL_SNAPSHOT_CHECK =
+      """
+      SELECT LENGTH(CONCAT(_ascii X'6c65617365686f6c645f6f6c645f736e617073686f74', newest.token))
+        * (COALESCE((SELECT seen.token FROM leasehold_fence AS seen WHERE seen.resource = ?), 0) <> newest.token AND newest.token <= ?)
+        * 9223372036854775807
+      FROM leasehold_fence AS newest WHERE newest.resource = ? FOR UPDATE
+      """;
+
   /** Fails if a newer holder has written. Its parameters are the resource, token and claim. */
   final String write;
 
