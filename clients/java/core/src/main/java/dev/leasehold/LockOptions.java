@@ -19,9 +19,9 @@ import org.jspecify.annotations.Nullable;
 public final class LockOptions {
   static final long DEFAULT_TTL = 30 * Clock.SECOND;
 
-  // The bounds of a TTL that follows maxHold. The upper one is Redlock's default limit.
+  // The bounds of a TTL that follows maxHold. The upper one is the agent's limit.
   private static final long MIN_IMPLIED_TTL = 3 * Clock.SECOND;
-  private static final long MAX_IMPLIED_TTL = 300 * Clock.SECOND;
+  private static final long MAX_IMPLIED_TTL = Duration.ofHours(24).toNanos();
 
   private static final LockOptions DEFAULTS = new LockOptions(new Values());
 
@@ -113,7 +113,7 @@ public final class LockOptions {
 
   /**
    * Sets how long the lock outlives a crashed host: 400 ms to 24 hours. Default: 30 seconds, or a
-   * longer lease, up to 5 minutes and the limit of the store.
+   * longer lease, up to the limit of the store.
    */
   public LockOptions ttl(Duration ttl) {
     return with(copy -> copy.ttl = positive("ttl", ttl));

@@ -119,7 +119,7 @@ class FaultsTest extends Fixture {
   @Test
   void anImpliedTtlShrinksToTheLimitOfTheStore() throws Exception {
     String fields = "\"message\":\"reworded\",\"code\":\"ttl_too_long\",\"max_ttl_ms\":90500";
-    Leasehold locks = rejectingClient("*'\"ttl_ms\":300000'*", fields);
+    Leasehold locks = rejectingClient("*'\"ttl_ms\":3600000'*", fields);
 
     locks.acquire(name, DEFAULTS.lease(Duration.ofHours(1)));
 

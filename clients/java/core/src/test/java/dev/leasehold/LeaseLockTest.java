@@ -254,8 +254,9 @@ class LeaseLockTest extends Fixture {
   @Test
   void aLeaseRunsAgainAfterANestedEntryWithoutOne() throws Exception {
     Leasehold locks = client();
-    LeaseLock mutex = locks.getLock(name);
-    LeaseReadWriteLock sides = locks.getReadWriteLock(name + "rw");
+    LockOptions options = DEFAULTS.ttl(Duration.ofMinutes(5));
+    LeaseLock mutex = locks.getLock(name, options);
+    LeaseReadWriteLock sides = locks.getReadWriteLock(name + "rw", options);
     List<List<LeaseLock>> pairs =
         List.of(
             List.of(mutex, mutex),
@@ -310,7 +311,7 @@ class LeaseLockTest extends Fixture {
   }
 
   private static void assertRenewed(LeaseLock lock) {
-    // A hold that began with a long lease keeps its TTL of 5 minutes.
+    // Without a lease, this is what is left of the TTL, which the tests leave far below an hour.
     assertThat(lock.remainTimeToLive()).isBetween(1L, 300_000L);
   }
 

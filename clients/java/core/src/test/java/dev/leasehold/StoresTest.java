@@ -55,7 +55,7 @@ class StoresTest extends Fixture {
   }
 
   @Test
-  void aLongLeaseIsTheTtlUpToFiveMinutes() throws Exception {
+  void aLongLeaseIsTheTtl() throws Exception {
     Leasehold locks = client();
     LeaseLock member = locks.getLock(name + "multi");
     locks.getLock(name).lock(Duration.ofMinutes(10));
@@ -67,8 +67,26 @@ class StoresTest extends Fixture {
     assertThat(List.of(holdOf(locks.getLock(name)), holdOf(member), hold))
         .map(Hold::remaining)
         .allSatisfy(
-            left -> assertThat(left).isBetween(Duration.ofMinutes(3), Duration.ofMinutes(5)));
+            left -> assertThat(left).isBetween(Duration.ofMinutes(8), Duration.ofMinutes(10)));
     assertThat(chosen.remaining()).isLessThan(Duration.ofMinutes(1));
+  }
+
+  @Test
+  void theTtlOfALongerLeaseIsOneDay() throws Exception {
+    Hold hold = client().acquire(name, DEFAULTS.lease(Duration.ofDays(30)));
+
+    assertThat(hold.remaining()).isBetween(Duration.ofHours(23), Duration.ofHours(24));
+  }
+
+  @Test
+  void aLongLeaseWorksWithAFallback() throws Exception {
+    String url = closing(RedisServer.start()).url();
+    Leasehold locks =
+        closing(Leasehold.builder().url(url).fallback("local-unsafe").program(PROGRAM).build());
+
+    Hold hold = locks.acquire(name, DEFAULTS.lease(Duration.ofHours(1)));
+
+    hold.release();
   }
 
   @ParameterizedTest

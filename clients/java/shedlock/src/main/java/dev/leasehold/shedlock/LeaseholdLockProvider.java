@@ -43,8 +43,8 @@ public final class LeaseholdLockProvider implements ExtensibleLockProvider {
    */
   private static final Duration MIN_TTL = Duration.ofSeconds(3);
 
-  /** The longest TTL that every store accepts by default; the limit is Redlock's. */
-  private static final Duration MAX_TTL = Duration.ofMinutes(5);
+  /** The client derives the TTL from a lease that is longer than this. */
+  private static final Duration DEFAULT_TTL = Duration.ofSeconds(30);
 
   private final Leasehold locks;
   private final UnaryOperator<LockOptions> customizer;
@@ -85,16 +85,18 @@ public final class LeaseholdLockProvider implements ExtensibleLockProvider {
 
   private LockOptions options(LockConfiguration configuration) {
     Duration atMost = configuration.getLockAtMostFor();
-    // The lease limits the whole hold. The TTL is how long the lock survives without a renewal, as
-    // during an outage of the store. ShedLock does not stop a job whose lock is lost, so the TTL
-    // follows lockAtMostFor too: with the default of 30 s, a short outage would let a second host
-    // start the job.
-    Duration ttl = atMost.compareTo(MAX_TTL) > 0 ? MAX_TTL : longer(atMost, MIN_TTL);
-    return customizer.apply(
+    LockOptions options =
         LockOptions.defaults()
             .lease(longer(atMost, MIN_INITIAL_LEASE))
-            .minHold(configuration.getLockAtLeastFor())
-            .ttl(ttl));
+            .minHold(configuration.getLockAtLeastFor());
+
+    // The TTL is how long the lock survives without a renewal, as during an outage of the store.
+    // ShedLock does not stop a job whose lock is lost, so the TTL must equal lockAtMostFor. A long
+    // one is left to the client, which shortens it only if the store has a lower limit.
+    if (atMost.compareTo(DEFAULT_TTL) <= 0) {
+      options = options.ttl(longer(atMost, MIN_TTL));
+    }
+    return customizer.apply(options);
   }
 
   private static SimpleLock begin(Hold hold, LockConfiguration configuration) {

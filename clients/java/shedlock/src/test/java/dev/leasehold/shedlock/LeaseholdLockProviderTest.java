@@ -14,6 +14,7 @@ import dev.leasehold.Leasehold;
 import dev.leasehold.LockOptions;
 import dev.leasehold.UnavailableException;
 import dev.leasehold.testkit.Ports;
+import dev.leasehold.testkit.RedisServer;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
@@ -99,9 +100,27 @@ class LeaseholdLockProviderTest {
 
   @Test
   void theTtlFollowsLockAtMostForSoThatAnOutageDoesNotFreeTheLock() {
-    lock(ofMinutes(4), ZERO).orElseThrow();
+    lock(ofMinutes(30), ZERO).orElseThrow();
 
-    assertThat(otherHost.inspect("job").holders().get(0).leaseLeft()).isGreaterThan(ofMinutes(2));
+    assertThat(otherHost.inspect("job").holders().get(0).leaseLeft()).isGreaterThan(ofMinutes(25));
+  }
+
+  @Test
+  void lockAtMostForMayExceedTheLimitOfRedlock() throws Exception {
+    try (RedisServer first = RedisServer.start();
+        RedisServer second = RedisServer.start();
+        RedisServer third = RedisServer.start();
+        Leasehold redlock =
+            Leasehold.connect(
+                "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d"
+                    .formatted(first.port(), second.port(), third.port()))) {
+      redlock.acquire("connect", LockOptions.defaults().timeout(LONG)).release();
+
+      SimpleLock lock = new LeaseholdLockProvider(redlock).lock(job(LONG, ZERO)).orElseThrow();
+
+      assertThat(redlock.inspect("job").holders().get(0).leaseLeft()).isGreaterThan(ofMinutes(3));
+      lock.unlock();
+    }
   }
 
   @Test
