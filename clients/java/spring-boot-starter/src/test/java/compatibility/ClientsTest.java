@@ -37,6 +37,7 @@ class ClientsTest extends Fixture {
       first.shutdown();
 
       assertThat(lossOf(hold).reason()).isEqualTo(LossReason.CLOSED);
+      assertThatThrownBy(hold::release).isInstanceOf(LockLostException.class);
       assertThat(second.acquire("a").token()).isGreaterThan(hold.token());
     }
     Leasehold.connect().close();

@@ -201,11 +201,20 @@ final class Client {
 
   void close() {
     Connection last = rejectRequests();
+    holds().forEach(AgentHold::cancelIfWaiting);
     holds().forEach(hold -> hold.lose(LossReason.CLOSED, CLOSED));
 
-    // The loops are the threads of elections. Wait for them first, so that a leader stops its work
-    // before the end of the connection lets the next one begin.
+    // The loops are the threads of elections. A leader stops its work, and then releases its hold.
     Threads.await(stopLoops(), CLOSE_TIMEOUT);
+
+    // The end of the connection would free the remaining locks under running work. As after any
+    // loss, each is freed by its release or at its last deadline.
+    if (last != null && !last.holds().isEmpty()) {
+      last.onClientClosed();
+      closeWhenIdle(0);
+      return;
+    }
+
     if (last != null) {
       last.end(LossReason.CLOSED, Message.unavailable(CLOSED));
       if (!Threads.await(last.drained(), CLOSE_TIMEOUT)) {

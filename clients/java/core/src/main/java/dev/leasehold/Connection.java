@@ -292,6 +292,14 @@ final class Connection {
     }
   }
 
+  /** Notes that the client is closed, and that only the releases of its lost holds will follow. */
+  void onClientClosed() {
+    Transport open = transport;
+    if (open != null) {
+      open.onClientClosed();
+    }
+  }
+
   /** Completes when the agent has released the locks of an ended connection. */
   CompletableFuture<Boolean> drained() {
     return drained;

@@ -34,7 +34,7 @@ import org.jspecify.annotations.Nullable;
  * agent at its first request, so creating a client succeeds while the store is down.
  */
 public final class Leasehold implements AutoCloseable {
-  private final Client client;
+  final Client client;
 
   private Leasehold(Client client) {
     this.client = client;
@@ -327,9 +327,10 @@ public final class Leasehold implements AutoCloseable {
   }
 
   /**
-   * Ends all waits and candidacies, marks all holds as lost, and then frees their locks. If other
-   * threads may still be working under a lock, as in a shutdown hook, use {@link #closeWhenIdle}
-   * instead.
+   * Ends all waits and candidacies, and marks all holds as lost, which notifies their holders. As
+   * after a force-release, each lock is free once its holder has released it, its last deadline has
+   * passed, or the JVM has exited. This does not wait for that. To let running work finish under
+   * its locks, use {@link #closeWhenIdle} instead.
    */
   @Override
   public void close() {

@@ -6,7 +6,9 @@ import java.io.BufferedReader;
 import java.io.IOException;
 import java.nio.file.Path;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicLong;
@@ -27,7 +29,8 @@ final class MemoryAgent {
   private static final AtomicLong RANGES = new AtomicLong();
 
   /**
-   * The running agents, by binary and {@code hello} request. Its monitor also guards {@code users}.
+   * The running agents, by binary and {@code hello} request. Its monitor also guards {@code users}
+   * and {@code openClients}.
    */
   private static final Map<String, MemoryAgent> RUNNING = new HashMap<>();
 
@@ -46,8 +49,11 @@ final class MemoryAgent {
 
   private final ReentrantLock writing = new ReentrantLock();
 
-  /** The number of clients that have not been closed. */
+  /** The number of connections that have not ended. */
   private int users;
+
+  /** The connections of the clients that have not been closed. */
+  private final Set<MemoryTransport> openClients = new HashSet<>();
 
   private MemoryAgent(String key, ProcessTransport process) {
     this.key = key;
@@ -75,6 +81,7 @@ final class MemoryAgent {
       }
       MemoryTransport client = new MemoryTransport(agent, range);
       agent.clients.put(range >> ID_BITS, client);
+      agent.openClients.add(client);
       agent.users++;
       return client;
     }
@@ -90,13 +97,26 @@ final class MemoryAgent {
     }
   }
 
-  /** Returns whether this was the last client. Then the agent frees all locks, and exits. */
-  boolean leave() {
+  /**
+   * Notes that a client is closed. After the last one, new clients get a new store, even if this
+   * one still has holds that await their release.
+   */
+  void noteClosed(MemoryTransport client) {
     synchronized (RUNNING) {
+      openClients.remove(client);
+      if (openClients.isEmpty()) {
+        RUNNING.remove(key, this);
+      }
+    }
+  }
+
+  /** Returns whether this was the last connection. Then the agent frees all locks, and exits. */
+  boolean leave(MemoryTransport client) {
+    synchronized (RUNNING) {
+      noteClosed(client);
       if (--users > 0) {
         return false;
       }
-      RUNNING.remove(key, this);
     }
     process.close();
     return true;

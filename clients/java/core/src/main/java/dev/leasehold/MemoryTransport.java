@@ -160,13 +160,18 @@ final class MemoryTransport implements Transport {
   }
 
   @Override
+  public void onClientClosed() {
+    agent.noteClosed(this);
+  }
+
+  @Override
   public void close() {
     lock.lock();
     try {
       boolean wasClosed = isClosed;
       isClosed = true;
       // The last client needs no cleanup: the agent then frees all locks and exits.
-      if (!wasClosed && !agent.leave()) {
+      if (!wasClosed && !agent.leave(this)) {
         cleanUp();
       }
     } finally {

@@ -19,4 +19,7 @@ interface Transport {
 
   /** Says why the stream has ended. */
   String describeEnd();
+
+  /** Notes that the client is closed, although the stream stays open for its last releases. */
+  default void onClientClosed() {}
 }

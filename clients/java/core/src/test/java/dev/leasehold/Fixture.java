@@ -41,6 +41,10 @@ abstract class Fixture {
   @AfterEach
   void closeResources() throws Exception {
     for (int i = resources.size() - 1; i >= 0; i--) {
+      // A closed client would keep its agent for the holds that the test has left.
+      if (resources.get(i) instanceof Leasehold locks) {
+        locks.client.holds().forEach(AgentHold::cancel);
+      }
       resources.get(i).close();
     }
   }

@@ -207,9 +207,10 @@ class HoldTest extends Fixture {
   }
 
   @Test
-  void closeEndsHoldsAndWaits() throws Exception {
+  void closeEndsWaitsAndKeepsALockUntilItsRelease() throws Exception {
     Leasehold locks = client();
-    Hold hold = locks.acquire(name);
+    Leasehold other = client();
+    Hold hold = locks.acquire(name, DEFAULTS.ttl(HOUR));
     CompletableFuture<Hold> waiter = locks.acquireAsync(name);
 
     locks.close();
@@ -217,7 +218,22 @@ class HoldTest extends Fixture {
     assertThat(result(lossOf(hold)).reason()).isEqualTo(LossReason.CLOSED);
     assertThatThrownBy(() -> result(waiter)).hasCauseInstanceOf(IllegalStateException.class);
     assertThatThrownBy(locks.getLock(name)::lock).hasMessageContaining("closed");
+    assertThat(other.getLock(name).tryLock(1, SECONDS)).isFalse();
+
+    assertThatThrownBy(hold::release).isInstanceOf(LockLostException.class);
+    other.acquire(name, DEFAULTS.timeout(Duration.ofSeconds(LIMIT)));
+    assertThat(locks.closeWhenIdle(Duration.ofSeconds(LIMIT))).isTrue();
+  }
+
+  @Test
+  void closeFreesAnUnreleasedLockAtItsDeadline() throws Exception {
+    Leasehold locks = client();
+    locks.acquire(name, DEFAULTS.ttl(SHORT_LEASE));
+
+    locks.close();
+
     client().acquire(name, DEFAULTS.timeout(Duration.ofSeconds(LIMIT)));
+    assertThat(locks.closeWhenIdle(Duration.ofSeconds(LIMIT))).isTrue();
   }
 
   @Test

@@ -1,8 +1,10 @@
 package dev.leasehold;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import org.junit.jupiter.api.Test;
 
@@ -36,15 +38,18 @@ class MemoryTest extends Fixture {
   void closingAClientEndsOnlyItsOwnHoldsAndWaits() throws Exception {
     Leasehold first = labelled(url, "first");
     Leasehold second = labelled(url, "second");
-    first.acquire("own");
-    first.acquire("delayed", DEFAULTS.ttl(SHORT_LEASE).lockDelay(Duration.ofHours(1)));
+    Hold own = first.acquire("own");
+    Hold delayed =
+        first.acquire("delayed", DEFAULTS.ttl(SHORT_LEASE).lockDelay(Duration.ofHours(1)));
     Hold kept = second.acquire(name);
     first.acquireAsync(name);
     untilWaiters(second, 1);
 
     first.close();
 
-    assertThat(second.tryAcquire("own")).isPresent();
+    assertThatThrownBy(own::release).isInstanceOf(LockLostException.class);
+    assertThatThrownBy(delayed::release).isInstanceOf(LockLostException.class);
+    second.acquire("own", LONG_WAIT);
     untilWaiters(second, 0);
     until(() -> second.inspect("delayed").holders().get(0).state().equals("cooldown"));
     assertThat(client(url).tryAcquire(name)).isEmpty();
@@ -64,9 +69,10 @@ class MemoryTest extends Fixture {
   void theStoreEndsWithItsLastClient() throws Exception {
     Leasehold first = client(url);
     first.acquire(name, DEFAULTS.minHold(Duration.ofHours(1))).release();
+    first.acquire("unreleased", DEFAULTS.ttl(Duration.ofHours(1)));
 
     first.close();
 
-    assertThat(client(url).acquire(name, LONG_WAIT).isHeld()).isTrue();
+    assertThat(client(url).acquireAll(List.of(name, "unreleased"), LONG_WAIT).isHeld()).isTrue();
   }
 }
