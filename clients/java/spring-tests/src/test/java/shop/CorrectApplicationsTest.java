@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 
 import dev.leasehold.LeaseLock;
 import dev.leasehold.Leasehold;
+import dev.leasehold.LockOptions;
 import dev.leasehold.spring.Locked;
 import java.util.List;
 import java.util.Objects;
@@ -20,6 +21,7 @@ import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.EnableAspectJAutoProxy;
 import org.springframework.context.annotation.Import;
 import org.springframework.context.annotation.Lazy;
+import org.springframework.context.event.EventListener;
 
 /** Applications that look as if they bypassed the proxy, but hold the lock during every call. */
 class CorrectApplicationsTest {
@@ -268,6 +270,59 @@ class CorrectApplicationsTest {
     }
   }
 
+  @Import(StockLock.class)
+  static class LambdaUnderLock {
+    @Autowired StockLock lock;
+
+    public void restock() {
+      lock.run(() -> List.of(1, 2).forEach(shelf -> count()));
+    }
+
+    @Locked("stock")
+    public void count() {
+      work("stock");
+    }
+  }
+
+  static class HelperUnderWithLock {
+    @Autowired Leasehold locks;
+
+    public void restock() {
+      locks.withLockAsync("stock", LockOptions.defaults(), hold -> countShelves()).join();
+    }
+
+    private CompletableFuture<Void> countShelves() {
+      count();
+      return CompletableFuture.completedFuture(null);
+    }
+
+    @Locked("stock")
+    public void count() {
+      work("stock");
+    }
+  }
+
+  /** The helper is protected and recursive, and only the locked listener leads to it. */
+  static class LockedListener {
+    @EventListener
+    @Locked("stock")
+    void on(Order event) {
+      countShelves(2);
+    }
+
+    protected void countShelves(int shelves) {
+      count();
+      if (shelves > 1) {
+        countShelves(shelves - 1);
+      }
+    }
+
+    @Locked("stock")
+    public void count() {
+      work("stock");
+    }
+  }
+
   static class PublicHelper implements Runnable {
     @Override
     @Locked("stock")
@@ -318,7 +373,10 @@ class CorrectApplicationsTest {
         new Scenario<>(LazyBehindInterface.class, bean -> bean.jobs.getObject().run()),
         new Scenario<>(SelfAsInterface.class, bean -> bean.checkout(1)),
         new Scenario<>(LockedOverride.class, bean -> bean.checkout(1)),
-        new Scenario<>(ReferenceUnderLock.class, ReferenceUnderLock::restock));
+        new Scenario<>(ReferenceUnderLock.class, ReferenceUnderLock::restock),
+        new Scenario<>(LambdaUnderLock.class, LambdaUnderLock::restock),
+        new Scenario<>(HelperUnderWithLock.class, HelperUnderWithLock::restock),
+        new Scenario<>(LockedListener.class, bean -> bean.on(new Order(1, "new"))));
   }
 
   @ParameterizedTest

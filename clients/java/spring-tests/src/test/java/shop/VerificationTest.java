@@ -7,6 +7,7 @@ import dev.leasehold.spring.CurrentLock;
 import dev.leasehold.spring.Locked;
 import jakarta.annotation.PostConstruct;
 import java.util.List;
+import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Supplier;
 import org.junit.jupiter.api.BeforeEach;
@@ -21,6 +22,7 @@ import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Import;
 import org.springframework.context.annotation.Lazy;
 import org.springframework.context.annotation.Scope;
+import org.springframework.context.event.EventListener;
 import org.springframework.core.PriorityOrdered;
 
 /** What the start-up check rejects, and what it only warns about. */
@@ -175,10 +177,55 @@ class VerificationTest {
 
   public static class InheritedCaller extends PublicCaller {}
 
+  static class InLambda extends Schema {
+    public void deploy() {
+      List.of(1).forEach(element -> migrate());
+    }
+  }
+
+  static class ExecutedReference extends Schema {
+    public void deploy(Executor executor) {
+      executor.execute(this::migrate);
+    }
+  }
+
+  static class PrivateHelpers extends Schema {
+    public void release() {
+      retry(3);
+    }
+
+    private void deploy(int attempts) {
+      migrate();
+      retry(attempts - 1);
+    }
+
+    private void retry(int attempts) {
+      if (attempts > 0) {
+        deploy(attempts);
+      }
+    }
+  }
+
+  static class Listener extends Schema {
+    @EventListener(String.class)
+    void deploy() {
+      migrate();
+    }
+  }
+
   @ParameterizedTest
-  @ValueSource(classes = {PublicCaller.class, InheritedCaller.class})
+  @ValueSource(
+      classes = {
+        PublicCaller.class,
+        InheritedCaller.class,
+        InLambda.class,
+        ExecutedReference.class,
+        PrivateHelpers.class,
+        Listener.class
+      })
   void certainSelfCallIsRejected(Class<?> bean) {
-    assertThatThrownBy(() -> App.start(bean)).hasMessageContaining("deploy() calls it on `this`");
+    assertThatThrownBy(() -> App.start(bean))
+        .hasMessageContainingAll("deploy", "calls it on `this`");
   }
 
   static class PackagePrivateCaller extends Schema {
@@ -194,9 +241,9 @@ class VerificationTest {
     }
   }
 
-  static class InLambda extends Schema {
-    public void deploy() {
-      List.of(1).forEach(element -> migrate());
+  static class InReturnedLambda extends Schema {
+    public Runnable deploy() {
+      return () -> migrate();
     }
   }
 
@@ -218,7 +265,7 @@ class VerificationTest {
       classes = {
         PackagePrivateCaller.class,
         LockedCaller.class,
-        InLambda.class,
+        InReturnedLambda.class,
         MethodReference.class,
         AssertingCaller.class
       })
@@ -238,7 +285,7 @@ class VerificationTest {
 
   @Test
   void propertyTurnsAWarningIntoAFailure() {
-    assertThatThrownBy(() -> App.start(InLambda.class, "leasehold.verify=fail"))
+    assertThatThrownBy(() -> App.start(LockedCaller.class, "leasehold.verify=fail"))
         .hasMessageContaining("may not take effect");
   }
 

@@ -3,6 +3,7 @@ package dev.leasehold.spring;
 import java.io.IOException;
 import java.io.InputStream;
 import java.lang.reflect.Method;
+import java.lang.reflect.Modifier;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.HashSet;
@@ -26,18 +27,19 @@ import org.springframework.util.ClassUtils;
  * injected reference to the bean itself is never mistaken for one.
  *
  * <p>It reads the bytecode of the bean's class for {@code LockedVerifier}. The <em>callee</em> is
- * the locked method, and a {@code Body} scans one method that may call it.
+ * the locked method, or a helper or lambda that leads to it. A {@code Body} scans one method that
+ * may call it.
  *
- * <p>Such a call is correct if the caller holds the same lock, which no scanner can decide. So only
- * a direct call from a public method that takes no lock is a mistake, and the others get a warning.
- * A generated subclass would lock self-calls, but not in objects from {@code @Bean} methods, and it
- * would run inside the transaction.
+ * <p>Such a call is correct if the caller holds the same lock, which no scanner can decide. So it
+ * is a mistake only if a public method or a listener leads to it without taking any lock, and the
+ * others get a warning. A generated subclass would lock self-calls, but not in objects from
+ * {@code @Bean} methods, and it would run inside the transaction.
  */
 final class SelfCalls extends ClassVisitor {
   /**
    * A method that makes such a call.
    *
-   * @param lacksLock true if any client of the bean can call it, and it takes no lock itself
+   * @param lacksLock true if a client of the bean can reach it, and no lock is taken on the way
    */
   record Caller(String name, boolean lacksLock) {}
 
@@ -48,29 +50,49 @@ final class SelfCalls extends ClassVisitor {
           "java/util/concurrent/locks/Lock",
           "org/springframework/integration/support/locks/");
 
+  /**
+   * The prefixes of the types that run a function without taking a lock for it. The application's
+   * own types may take one.
+   */
+  private static final List<String> LIBRARIES =
+      List.of("java/", "org/springframework/", "reactor/");
+
   private final Class<?> beanClass;
   private final Class<?> scannedClass;
   private final String owner;
   private final Method callee;
   private final List<Caller> callers = new ArrayList<>();
 
-  private SelfCalls(Class<?> beanClass, Class<?> scannedClass, Method callee) {
+  /** The helpers whose callers were searched, which ends the search in a recursion. */
+  private final Set<Method> visited;
+
+  private SelfCalls(Class<?> beanClass, Class<?> scannedClass, Method callee, Set<Method> visited) {
     super(SpringAsmInfo.ASM_VERSION);
     this.beanClass = beanClass;
     this.scannedClass = scannedClass;
     this.owner = Type.getInternalName(scannedClass);
     this.callee = callee;
+    this.visited = visited;
   }
 
   /** Searches the class and its superclasses, except those whose bytecode is not available. */
   static List<Caller> of(Class<?> beanClass, Method callee) {
+    return search(beanClass, callee, new HashSet<>());
+  }
+
+  private static List<Caller> search(Class<?> beanClass, Method callee, Set<Method> visited) {
     List<Caller> callers = new ArrayList<>();
 
     for (Class<?> type = beanClass;
         type != null && type.getClassLoader() != null;
         type = type.getSuperclass()) {
+      // In another class, the same signature is another method.
+      if (isPrivate(callee) && type != callee.getDeclaringClass()) {
+        continue;
+      }
+
       try (InputStream bytecode = type.getResourceAsStream(ClassUtils.getClassFileName(type))) {
-        SelfCalls scanner = new SelfCalls(beanClass, type, callee);
+        SelfCalls scanner = new SelfCalls(beanClass, type, callee, visited);
         new ClassReader(bytecode).accept(scanner, ClassReader.SKIP_DEBUG);
         callers.addAll(scanner.callers);
       } catch (IOException | IllegalArgumentException unreadable) {
@@ -102,6 +124,31 @@ final class SelfCalls extends ClassVisitor {
     return method.getName().equals(name) && Type.getMethodDescriptor(method).equals(descriptor);
   }
 
+  private static boolean isPrivate(Method method) {
+    return Modifier.isPrivate(method.getModifiers());
+  }
+
+  /** Returns whether a client of the bean can reach this method without any lock. */
+  private boolean runsUnlocked(Method method) {
+    Method implementation = ClassUtils.getMostSpecificMethod(method, beanClass);
+    boolean isOverridden = !BridgeMethodResolver.findBridgedMethod(implementation).equals(method);
+    if (isOverridden || LockedMethod.isAnnotated(method)) {
+      return false;
+    }
+
+    if (Modifier.isPublic(method.getModifiers()) || isListener(method)) {
+      return true;
+    }
+    return visited.add(method)
+        && search(beanClass, method, visited).stream().anyMatch(Caller::lacksLock);
+  }
+
+  /** Covers {@code EventListener}, and the annotations for Kafka, RabbitMQ and JMS. */
+  private static boolean isListener(Method method) {
+    return LockedMethod.annotations(method).stream()
+        .anyMatch(annotation -> annotation.getType().getSimpleName().endsWith("Listener"));
+  }
+
   private final class Body extends MethodVisitor {
     private final String callerName;
     private final String callerDescriptor;
@@ -109,8 +156,12 @@ final class SelfCalls extends ClassVisitor {
     /** The descriptors of the values that it reads, creates, casts or gets from a call. */
     private final Set<String> valueTypes = new HashSet<>();
 
+    /** The interface of a function that refers to the callee, until a call receives it. */
+    private @Nullable Type pendingFunction;
+
     private boolean callsCallee;
     private boolean referencesCallee;
+    private boolean passesCalleeToLibrary;
     private boolean mayTakeLock;
 
     Body(String callerName, String callerDescriptor) {
@@ -125,8 +176,13 @@ final class SelfCalls extends ClassVisitor {
       boolean isCallee = hasSignature(callee, name, descriptor);
       valueTypes.add(Type.getReturnType(descriptor).getDescriptor());
 
+      if (Arrays.asList(Type.getArgumentTypes(descriptor)).contains(pendingFunction)) {
+        passesCalleeToLibrary |= LIBRARIES.stream().anyMatch(type::startsWith);
+        pendingFunction = null;
+      }
+
       if (type.equals(owner)) {
-        callsCallee |= isCallee && opcode == Opcodes.INVOKEVIRTUAL;
+        callsCallee |= isCallee && (opcode == Opcodes.INVOKEVIRTUAL || isPrivate(callee));
       } else {
         // A call of the same method on another type may go through the bean's own proxy, injected
         // as one of its interfaces, and so take the lock.
@@ -138,8 +194,11 @@ final class SelfCalls extends ClassVisitor {
     public void visitInvokeDynamicInsn(
         String name, String captures, Handle bootstrap, Object... arguments) {
       for (Object argument : arguments) {
-        if (argument instanceof Handle target && mentions(captures, scannedClass)) {
-          referencesCallee |= hasSignature(callee, target.getName(), target.getDesc());
+        if (argument instanceof Handle target
+            && mentions(captures, scannedClass)
+            && hasSignature(callee, target.getName(), target.getDesc())) {
+          referencesCallee = true;
+          pendingFunction = Type.getReturnType(captures);
         }
       }
     }
@@ -164,18 +223,14 @@ final class SelfCalls extends ClassVisitor {
         return;
       }
 
-      // A method reference is never certain, since the code that gets it may take the lock.
-      callers.add(new Caller(callerName, callsCallee && !mayTakeLock && isUnlockedEntryPoint()));
+      boolean isCertain = (callsCallee || passesCalleeToLibrary) && !mayTakeLock;
+      callers.add(new Caller(callerName, isCertain && isCallerUnlocked()));
     }
 
-    /** Returns true if the caller is public, is not overridden, and has no annotation. */
-    private boolean isUnlockedEntryPoint() {
-      return Arrays.stream(beanClass.getMethods())
+    private boolean isCallerUnlocked() {
+      return Arrays.stream(scannedClass.getDeclaredMethods())
           .filter(method -> hasSignature(method, callerName, callerDescriptor))
-          .map(BridgeMethodResolver::findBridgedMethod)
-          .anyMatch(
-              method ->
-                  method.getDeclaringClass() == scannedClass && !LockedMethod.isAnnotated(method));
+          .anyMatch(SelfCalls.this::runsUnlocked);
     }
   }
 }
