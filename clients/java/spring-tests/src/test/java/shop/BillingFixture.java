@@ -50,8 +50,9 @@ abstract class BillingFixture {
     return Database.H2;
   }
 
+  /** Lets a call run although an argument leads to old data, so that a test sees that data. */
   String[] properties() {
-    return new String[0];
+    return new String[] {"leasehold.verify=warn"};
   }
 
   @BeforeAll

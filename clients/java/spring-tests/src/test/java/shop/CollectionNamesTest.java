@@ -39,6 +39,11 @@ class CollectionNamesTest {
       return heldNames();
     }
 
+    @Locked(names = "#{#shops}:#{#ids}")
+    public Set<String> pairs(List<String> shops, List<Integer> ids) {
+      return heldNames();
+    }
+
     @Locked("item:#{#ids}")
     public Set<String> whole(Object ids) {
       return heldNames();
@@ -91,20 +96,42 @@ class CollectionNamesTest {
   }
 
   @Test
-  void nameStaysOneLockAndWarnsOnce() {
-    assertThat(stock.whole(List.of(1, 2))).containsOnly("item:[1, 2]");
-    assertThat(stock.whole(new long[] {2, 3})).containsOnly("item:[2, 3]");
-
-    assertThat(app.warnings()).singleElement().asString().contains("use `names`");
+  void aCollectionInNameIsRejected() {
+    for (Object ids : List.of(List.of(1, 2), Set.of(1), new long[] {2, 3})) {
+      assertThatThrownBy(() -> stock.whole(ids))
+          .isInstanceOf(IllegalStateException.class)
+          .hasMessageContaining("use `names`");
+    }
   }
 
   @Test
-  void mapInNamesStaysOneLockAndWarns() {
-    assertThat(stock.each(Path.of("a"))).containsOnly("item:a");
-    assertThat(app.warnings()).isEmpty();
+  void aMapOrAnIterableInNamesIsRejected() {
+    Iterable<Integer> page = List.of(1, 2)::iterator;
 
-    assertThat(stock.each(Map.of(1, 5))).containsOnly("item:{1=5}");
-    assertThat(app.warnings()).singleElement().asString().contains("keySet()");
+    for (Object ids : List.of(Map.of(1, 5), page)) {
+      assertThatThrownBy(() -> stock.each(ids))
+          .isInstanceOf(IllegalStateException.class)
+          .hasMessageContaining("keySet()");
+    }
+  }
+
+  @Test
+  void valuesThatHideNoElementsAreOneLock() {
+    assertThat(stock.each(Path.of("a"))).containsOnly("item:a");
+    assertThat(stock.each(Map.of())).containsOnly("item:{}");
+    assertThat(stock.whole(List.of())).containsOnly("item:[]");
+    assertThat(stock.whole(List.of(1, 2).toString())).containsOnly("item:[1, 2]");
+    assertThat(stock.pairs(List.of("a"), List.of())).containsOnly("[a]:[]");
+  }
+
+  @Test
+  void thePropertyTurnsTheRejectionIntoOneWarning() {
+    try (App lenient = App.start(Stock.class, "leasehold.verify=warn")) {
+      assertThat(lenient.bean(Stock.class).whole(List.of(1, 2))).containsOnly("item:[1, 2]");
+      assertThat(lenient.bean(Stock.class).whole(new long[] {2, 3})).containsOnly("item:[2, 3]");
+
+      assertThat(lenient.warnings()).singleElement().asString().contains("use `names`");
+    }
   }
 
   @Test

@@ -9,14 +9,16 @@ import java.util.Map;
 import java.util.Optional;
 import org.hibernate.Hibernate;
 import org.junit.jupiter.api.Test;
+import shop.Billing.Customer;
 import shop.Billing.Invoice;
 import shop.Billing.Visit;
+import shop.WebShop.Review;
 
-/** With {@code leasehold.verify=fail}, a call is rejected if its data may be out of date. */
+/** By default, a call is rejected if an argument leads to data that may be out of date. */
 class DoubtfulDataTest extends BillingFixture {
   @Override
   String[] properties() {
-    return new String[] {"leasehold.verify=fail"};
+    return new String[0];
   }
 
   private void assertRejected(Object argument, String reason) {
@@ -53,6 +55,75 @@ class DoubtfulDataTest extends BillingFixture {
 
           assertThat(Hibernate.isInitialized(customer().invoices)).isFalse();
         });
+  }
+
+  @Test
+  void aDetachedArgumentWithAVersionPasses() {
+    otherHost.batchUpdate(
+        "delete from review", "insert into review (id, version, stars) values (1, 0, 5)");
+
+    scopes.fencedWith(entities.find(Review.class, 1L));
+    scopes.unfencedWith(entities.find(Review.class, 1L));
+
+    assertThat(app.warnings()).isEmpty();
+  }
+
+  @Test
+  void withoutAFenceOnlyAnArgumentFromBeforeTheLockIsRejected() {
+    assertThatThrownBy(() -> scopes.unfencedWith(invoice(1))).hasMessageContaining("detached");
+
+    scopes.unfencedWith(newInvoice(4));
+    scopes.lockedWithoutTransaction(() -> scopes.unfencedWith(invoice(1)));
+  }
+
+  @Test
+  void anIdInPlaceOfTheFilteredEntityPasses() throws Throwable {
+    shop.request(
+        () -> {
+          Customer customer = customerWithDueInvoices();
+
+          scopes.fencedWith(customer.id);
+          scopes.unfencedWith(customer.id);
+
+          assertThat(customer.invoices).hasSize(1);
+        });
+  }
+
+  @Test
+  void aMethodWithoutATransactionGivesTheFilteredCollectionBack() throws Throwable {
+    shop.request(
+        () -> {
+          Customer customer = customerWithDueInvoices();
+
+          scopes.lockedWithoutTransaction(() -> {});
+
+          assertThat(customer.invoices).hasSize(1);
+        });
+  }
+
+  @Test
+  void aComputedColumnIsRejected() throws Throwable {
+    String discounted = "select id, cents - 10 as cents, due, customer_id from invoice";
+
+    shop.request(
+        () -> {
+          List<?> invoices = entities.createNativeQuery(discounted, Invoice.class).getResultList();
+
+          assertThatThrownBy(() -> scopes.fencedWith(invoices))
+              .isInstanceOf(IllegalStateException.class)
+              .hasMessageContaining("native query");
+        });
+  }
+
+  @Test
+  void oldDataThatConcernsTheWholeSessionOnlyWarns() throws Throwable {
+    shop.request(
+        () -> {
+          profile();
+          scopes.fencedWith(1L);
+        });
+
+    assertThat(app.warnings()).isNotEmpty().allMatch(text -> text.contains("implement equals"));
   }
 
   @Test

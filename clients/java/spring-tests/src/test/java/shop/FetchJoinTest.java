@@ -128,7 +128,8 @@ class FetchJoinTest {
 
   @BeforeAll
   void start() {
-    app = App.start(List.of(Teams.class, Scopes.class));
+    // These tests look at the members of a call that would be rejected by default.
+    app = App.start(List.of(Teams.class, Scopes.class), "leasehold.verify=warn");
     entities =
         SharedEntityManagerCreator.createSharedEntityManager(app.bean(EntityManagerFactory.class));
     otherHost = new JdbcTemplate(app.bean(DataSource.class));

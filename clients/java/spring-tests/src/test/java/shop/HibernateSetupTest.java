@@ -3,6 +3,7 @@ package shop;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import dev.leasehold.spring.Locked;
+import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
 import java.util.ArrayList;
 import java.util.List;
@@ -10,9 +11,13 @@ import org.hibernate.engine.spi.SessionFactoryImplementor;
 import org.hibernate.event.service.spi.EventListenerRegistry;
 import org.hibernate.event.spi.EventType;
 import org.junit.jupiter.api.Test;
+import org.springframework.orm.jpa.SharedEntityManagerCreator;
+import org.springframework.orm.jpa.support.OpenEntityManagerInViewInterceptor;
 import org.springframework.transaction.annotation.Transactional;
+import shop.JoinedTransactionTest.Orders;
+import shop.SmallJpaApp.Shelf;
 
-/** The starter installs its hooks in Hibernate only for a fenced method. */
+/** The starter installs its hooks in Hibernate only for a fenced method or open-in-view. */
 class HibernateSetupTest {
   static class Job {
     @Locked("job")
@@ -21,11 +26,40 @@ class HibernateSetupTest {
   }
 
   @Test
-  void withoutAFencedMethodNothingIsInstalled() {
+  void withoutAFenceOrOpenInViewNothingIsInstalled() {
     try (App app = SmallJpaApp.start(Job.class)) {
       app.bean(Job.class).run();
 
       assertThat(hooksOf(app)).contains(SmallJpaApp.INSPECTOR).noneMatch(this::isOfStarter);
+    }
+  }
+
+  @Test
+  void withoutTheHooksACallersEntitiesOnlyWarn() {
+    try (App app = SmallJpaApp.start(Orders.class, "leasehold.verify=fail")) {
+      Orders orders = app.bean(Orders.class);
+      EntityManager entities =
+          SharedEntityManagerCreator.createSharedEntityManager(
+              app.bean(EntityManagerFactory.class));
+
+      orders.withoutSnapshot(
+          () -> {
+            entities.persist(new Shelf());
+            orders.locked(() -> {});
+          });
+
+      assertThat(app.warnings()).singleElement().asString().contains("outermost transactional");
+      assertThat(hooksOf(app)).noneMatch(this::isOfStarter);
+    }
+  }
+
+  @Test
+  void openInViewInstallsTheHooksAtStartUp() {
+    List<Class<?>> beans =
+        List.of(SmallJpaApp.class, Job.class, OpenEntityManagerInViewInterceptor.class);
+
+    try (App app = App.start(beans)) {
+      assertThat(hooksOf(app)).anyMatch(this::isOfStarter);
     }
   }
 

@@ -52,8 +52,8 @@ class JoinedTransactionTest {
   }
 
   @Test
-  void aSnapshotFromBeforeTheLockWarnsOncePerMethod() throws Exception {
-    try (App app = start(Database.H2, "")) {
+  void thePropertyTurnsTheRejectionIntoOneWarning() throws Exception {
+    try (App app = start(Database.H2, "warn")) {
       Orders orders = app.bean(Orders.class);
 
       for (int i = 0; i < 2; i++) {
@@ -70,21 +70,21 @@ class JoinedTransactionTest {
 
   @Tag("servers")
   @Test
-  void theDefaultLevelOfMariadbWarns() throws Exception {
+  void theDefaultLevelOfMariadbIsRejected() throws Exception {
     try (App app = start(Database.MARIADB, "")) {
       Scopes scopes = app.bean(Scopes.class);
       app.bean(Orders.class).withoutSnapshot(() -> scopes.unfenced(() -> {}));
       assertThat(app.warnings()).isEmpty();
 
-      scopes.inTransaction(() -> scopes.unfenced(() -> {}));
-
-      assertThat(app.warnings()).singleElement().asString().contains("REPEATABLE READ");
+      assertThatIllegalStateException()
+          .isThrownBy(() -> scopes.inTransaction(() -> scopes.unfenced(() -> {})))
+          .withMessageContaining("REPEATABLE READ");
     }
   }
 
   @Tag("servers")
   @Test
-  void aReadOfMariadbWithAutoCommitCausesNoWarning() throws Exception {
+  void aReadOfMariadbWithAutoCommitIsAccepted() throws Exception {
     JdbcTemplate archive = new JdbcTemplate(new DriverManagerDataSource(Database.MARIADB.create()));
 
     try (App app = start(Database.H2, "")) {
@@ -101,8 +101,8 @@ class JoinedTransactionTest {
   }
 
   @Test
-  void strictVerificationRejectsOnlyAnEarlierSnapshot() throws Exception {
-    try (App app = start(Database.H2, "fail")) {
+  void onlyASnapshotFromBeforeTheLockIsRejected() throws Exception {
+    try (App app = start(Database.H2, "")) {
       Orders orders = app.bean(Orders.class);
       Runnable sell = () -> app.bean(Scopes.class).unfenced(() -> {});
       LeaseLock lock = app.bean(Leasehold.class).getLock("a");

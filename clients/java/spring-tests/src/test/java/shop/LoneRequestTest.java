@@ -14,8 +14,8 @@ import org.junit.jupiter.api.DynamicTest;
 import org.junit.jupiter.api.TestFactory;
 
 /**
- * Without another writer, a request has the same outcome with the fence on and off, except that it
- * sees the columns that it has written.
+ * Without another writer, a request has the same outcome with and without a fenced lock, except
+ * that it sees the columns that it has written.
  */
 class LoneRequestTest extends RequestShapes {
   private record Outcome(String response, List<String> callbacks, List<String> rows) {}
@@ -39,10 +39,10 @@ class LoneRequestTest extends RequestShapes {
   }
 
   private void compare(Shape shape) throws Throwable {
-    Outcome unfenced = run(scopes::unfenced, shape.controller());
+    Outcome unlocked = run(scopes::inTransaction, shape.controller());
     Outcome fenced = run(scopes::fenced, shape.controller());
 
-    assertThat(fenced).as(shape.name()).isEqualTo(unfenced);
+    assertThat(fenced).as(shape.name()).isEqualTo(unlocked);
   }
 
   @TestFactory

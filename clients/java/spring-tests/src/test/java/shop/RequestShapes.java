@@ -107,8 +107,7 @@ abstract class RequestShapes extends BillingFixture {
     assertThat(customer.address).isSameAs(address);
     assertThat(collectionsOf(customer))
         .zipSatisfy(collections, (now, before) -> assertThat(now).isSameAs(before));
-    // Only the run without a fence is warned of the loaded entities.
-    assertThat(app.warnings()).allMatch(text -> text.contains("Scopes.unfenced: its JPA session"));
+    assertThat(app.warnings()).isEmpty();
     return List.of(customer.phones, new TreeMap<>(customer.quotas));
   }
 

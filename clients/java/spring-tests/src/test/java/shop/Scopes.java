@@ -62,6 +62,15 @@ class Scopes {
     work.run();
   }
 
+  @Locked("a")
+  @Transactional
+  public void unfencedWith(Object argument) {}
+
+  @Locked("a")
+  public void lockedWithoutTransaction(Runnable work) {
+    work.run();
+  }
+
   @Transactional
   public void inTransaction(Runnable work) {
     work.run();

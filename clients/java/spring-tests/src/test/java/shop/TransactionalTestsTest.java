@@ -29,6 +29,7 @@ import org.springframework.test.context.transaction.TestTransaction;
 import org.springframework.test.context.transaction.TransactionalTestExecutionListener;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.annotation.Isolation;
 import org.springframework.transaction.annotation.Propagation;
 import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.support.TransactionTemplate;
@@ -116,6 +117,21 @@ class TransactionalTestsTest {
     TestTransaction.start();
 
     assertThat(scopes.fencedResult(() -> App.isHeld("a"))).isEqualTo(true);
+  }
+
+  @Test
+  @Transactional(isolation = Isolation.REPEATABLE_READ)
+  void anUnfencedMethodJoinsAtRepeatableRead() {
+    EntityManager entities =
+        SharedEntityManagerCreator.createSharedEntityManager(app.bean(EntityManagerFactory.class));
+    Shelf shelf = new Shelf();
+    entities.persist(shelf);
+    entities.flush();
+    entities.clear();
+
+    scopes.unfencedWith(shelf);
+
+    assertThat(App.isHeld("a")).isTrue();
   }
 
   @Test

@@ -1,139 +1,111 @@
 package shop;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static shop.SmallJpaApp.withOpenInView;
 
-import ch.qos.logback.classic.Logger;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
-import java.util.List;
-import org.junit.jupiter.api.AfterEach;
+import javax.sql.DataSource;
+import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
-import org.slf4j.LoggerFactory;
+import org.junit.jupiter.api.TestInstance;
+import org.springframework.dao.OptimisticLockingFailureException;
+import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
-import shop.JoinedTransactionTest.Orders;
 import shop.SmallJpaApp.Shelf;
 
-/** A method without a fence is warned of entities from before its lock, and never rejected. */
+/** A method without a fence sees the current data of the entities from before its lock. */
+@TestInstance(TestInstance.Lifecycle.PER_CLASS)
 class UnfencedSessionTest {
-  private final App app =
-      App.start(List.of(SmallJpaApp.class, Scopes.class, Orders.class), "leasehold.verify=fail");
+  private final App app = SmallJpaApp.start(Scopes.class);
   private final Scopes scopes = app.bean(Scopes.class);
-  private final Orders orders = app.bean(Orders.class);
-  private final EntityManagerFactory factory = app.bean(EntityManagerFactory.class);
+  private final JdbcTemplate sql = new JdbcTemplate(app.bean(DataSource.class));
   private final EntityManager entities =
-      SharedEntityManagerCreator.createSharedEntityManager(factory);
+      SharedEntityManagerCreator.createSharedEntityManager(app.bean(EntityManagerFactory.class));
 
   @BeforeEach
-  void addShelf() {
-    scopes.inTransaction(() -> entities.persist(new Shelf()));
+  void reset() {
+    sql.execute("merge into shelf (id, stock) values (0, 100)");
   }
 
-  @AfterEach
+  @AfterAll
   void stop() {
     app.close();
   }
 
   @Test
-  void loadedEntitiesWarnOncePerMethod() {
+  void openInViewLosesNoUpdate() {
     withOpenInView(
         app,
         () -> {
           shelf();
-          scopes.unfenced(() -> shelf().stock++);
-          scopes.unfenced(() -> shelf().stock++);
-          orders.inNewTransaction();
-        });
-    scopes.inTransaction(
-        () -> {
-          shelf();
-          orders.locked(() -> shelf().stock++);
+          sellBehindTheSession();
+          scopes.unfenced(this::sell);
         });
 
-    assertThat(shelf().stock).isEqualTo(3);
-    assertThat(app.warnings())
-        .allSatisfy(text -> assertThat(text).contains("fence = true", "open-in-view=false"))
-        .satisfiesExactly(
-            text -> assertThat(text).contains("Scopes.unfenced:"),
-            text -> assertThat(text).contains("Orders.inNewTransaction:"),
-            text -> assertThat(text).contains("Orders.locked:"));
-  }
-
-  @Test
-  void theLoggerInTheWarningSilencesOnlyItsMethod() {
-    String logger = "dev.leasehold.spring.Locked.unfenced.shop.JoinedTransactionTest.Orders.locked";
-    callBothMethods(app);
-    assertThat(app.warnings()).first().asString().endsWith("logging.level." + logger + "=error");
-
-    assertThat(warningsWithSilenced(logger))
-        .singleElement()
-        .asString()
-        .contains("Orders.inNewTransaction:");
-  }
-
-  @Test
-  void theLoggerOfTheAnnotationSilencesAllMethods() {
-    assertThat(warningsWithSilenced("dev.leasehold.spring.Locked")).isEmpty();
-  }
-
-  private static List<String> warningsWithSilenced(String logger) {
-    List<Class<?>> beans = List.of(SmallJpaApp.class, Orders.class);
-
-    try (App silenced = App.start(beans, "logging.level." + logger + "=error")) {
-      callBothMethods(silenced);
-      return silenced.warnings();
-    } finally {
-      ((Logger) LoggerFactory.getLogger(logger)).setLevel(null);
-    }
-  }
-
-  private static void callBothMethods(App app) {
-    Orders orders = app.bean(Orders.class);
-    EntityManager entities =
-        SharedEntityManagerCreator.createSharedEntityManager(app.bean(EntityManagerFactory.class));
-    Shelf shelf = new Shelf();
-    shelf.id = 1;
-
-    withOpenInView(
-        app,
-        () -> {
-          orders.withoutSnapshot(() -> entities.persist(shelf));
-          orders.locked(() -> {});
-          orders.inNewTransaction();
-        });
-  }
-
-  @Test
-  void neitherRemedyWarns() {
-    shelf();
-    scopes.unfenced(this::shelf);
-    withOpenInView(
-        app,
-        () -> {
-          shelf();
-          scopes.fenced(this::shelf);
-        });
-
+    assertThat(shelf().stock).isEqualTo(98);
     assertThat(app.warnings()).isEmpty();
   }
 
   @Test
-  void aSessionThatIsFilledUnderTheLockDoesNotWarn() {
-    Runnable reenter =
+  void aMethodWithoutATransactionLosesNoUpdate() {
+    withOpenInView(
+        app,
         () -> {
           shelf();
-          orders.locked(this::shelf);
-        };
+          sellBehindTheSession();
+          scopes.lockedWithoutTransaction(() -> scopes.inTransaction(this::sell));
+        });
 
-    withOpenInView(app, () -> scopes.unfenced(reenter));
+    assertThat(shelf().stock).isEqualTo(98);
+  }
+
+  @Test
+  void aJoinedTransactionLosesNoUpdate() {
     scopes.inTransaction(
         () -> {
           shelf();
-          orders.inNewTransaction();
+          scopes.suspended(this::sellBehindTheSession);
+          scopes.unfenced(this::sell);
         });
 
-    assertThat(app.warnings()).isEmpty();
+    assertThat(shelf().stock).isEqualTo(98);
+  }
+
+  @Test
+  void aChangeOnBothSidesFails() {
+    withOpenInView(
+        app,
+        () -> {
+          sell();
+          sellBehindTheSession();
+
+          assertThatThrownBy(() -> scopes.unfenced(this::sell))
+              .isInstanceOf(OptimisticLockingFailureException.class);
+        });
+
+    assertThat(shelf().stock).isEqualTo(99);
+  }
+
+  @Test
+  void aChangeOfOnlyTheCallerIsSaved() {
+    scopes.inTransaction(
+        () -> {
+          sell();
+          scopes.unfenced(this::sell);
+        });
+
+    assertThat(shelf().stock).isEqualTo(98);
+  }
+
+  private void sell() {
+    shelf().stock--;
+  }
+
+  private void sellBehindTheSession() {
+    sql.execute("update shelf set stock = stock - 1");
   }
 
   private Shelf shelf() {

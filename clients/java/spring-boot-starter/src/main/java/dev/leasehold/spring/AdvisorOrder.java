@@ -84,6 +84,8 @@ final class AdvisorOrder implements SmartInstantiationAwareBeanPostProcessor, Or
         authorizeBeforeLock(proxy, lock);
       } else if (advisor instanceof FenceAdvisor fence) {
         fenceAroundAspects(proxy, fence);
+      } else if (advisor instanceof RefreshAdvisor) {
+        moveInnermost(proxy, advisor);
       }
     }
 
@@ -103,6 +105,11 @@ final class AdvisorOrder implements SmartInstantiationAwareBeanPostProcessor, Or
         return;
       }
     }
+  }
+
+  private static void moveInnermost(Advised proxy, Advisor advisor) {
+    proxy.removeAdvisor(advisor);
+    proxy.addAdvisor(advisor);
   }
 
   /**

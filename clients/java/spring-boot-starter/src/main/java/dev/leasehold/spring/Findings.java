@@ -1,5 +1,6 @@
 package dev.leasehold.spring;
 
+import dev.leasehold.spring.hibernate.OldData;
 import java.lang.reflect.Method;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
@@ -18,8 +19,6 @@ final class Findings {
     OFF
   }
 
-  static final String LOGGER = Locked.class.getName();
-
   private final @Nullable Action override;
   private final Set<String> logged = ConcurrentHashMap.newKeySet();
 
@@ -27,7 +26,7 @@ final class Findings {
     override = Binder.get(environment).bind("leasehold.verify", Action.class).orElse(null);
   }
 
-  /** Reports that some of the method's work certainly runs without the lock. */
+  /** Reports that some of the method's work runs without the lock, or on data from before it. */
   void reportMistake(Method method, String reason) {
     report(Action.FAIL, describeMistake(method, reason));
   }
@@ -38,14 +37,19 @@ final class Findings {
     report(Action.WARN, "@Locked may not take effect on %s: %s".formatted(name, reason));
   }
 
-  /** States a rule that the application may well follow, so this never fails. */
-  void advise(String message) {
-    advise(LOGGER, message);
+  /** Old data elsewhere in the session is only a suspicion, since the method may never use it. */
+  void reportOldData(Method method, OldData data) {
+    if (data.concernsArgument()) {
+      reportMistake(method, data.reason());
+    } else {
+      reportSuspicion(method, data.reason());
+    }
   }
 
-  void advise(String logger, String message) {
+  /** States a rule that the application may well follow, so this never fails. */
+  void advise(String message) {
     if (override != Action.OFF) {
-      warnOnce(logger, message);
+      warnOnce(message);
     }
   }
 
@@ -61,13 +65,13 @@ final class Findings {
       throw new IllegalStateException(message + " (leasehold.verify=warn only logs this)");
     }
     if (action == Action.WARN) {
-      warnOnce(LOGGER, message);
+      warnOnce(message);
     }
   }
 
-  private void warnOnce(String logger, String message) {
+  private void warnOnce(String message) {
     if (logged.add(message)) {
-      LogFactory.getLog(logger).warn(message);
+      LogFactory.getLog(Locked.class).warn(message);
     }
   }
 }

@@ -16,16 +16,10 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 import org.springframework.util.ClassUtils;
 
 /**
- * Reports an unfenced method that joins a transaction or a JPA session whose data may precede its
- * lock.
+ * Rejects an unfenced method that joins a transaction at REPEATABLE READ.
  *
- * <p>At REPEATABLE READ, such a method can read data from before the previous holder's commit, and
- * so lose an update although it holds the lock. At any isolation level, so can one whose session
- * has loaded entities.
- *
- * <p>That is only a warning. The snapshot cannot be renewed without committing the caller's work,
- * and it is unknown whether the caller has read anything, or the method's writes depend on its
- * reads.
+ * <p>Such a method can read data from before the previous holder's commit, and so lose an update
+ * although it holds the lock. The snapshot cannot be renewed without committing the caller's work.
  */
 final class JoinedTransactions {
   private static final boolean HAS_JDBC =
@@ -41,55 +35,18 @@ final class JoinedTransactions {
 
   /** Is called before the method acquires a lock that this thread does not hold yet. */
   void check(MethodInvocation call, Findings findings) {
-    if (TransactionGuard.isActive() && joins(call) && isRepeatableRead()) {
-      findings.reportSuspicion(
+    // A test's transaction begins before any lock, and says nothing about the application.
+    if (!TransactionGuard.isActive() || TestTransactions.isCurrent()) {
+      return;
+    }
+
+    if (joins(call) && isRepeatableRead()) {
+      findings.reportMistake(
           call.getMethod(),
           "it joins a transaction that began before its lock, and at REPEATABLE READ it can read a"
               + " snapshot from before the lock, so an update can be lost: put @Locked on the"
               + " outermost transactional method, or give that one READ_COMMITTED");
     }
-
-    // Many methods never use those entities, so this must not fail even with verify=fail.
-    if (inheritsEntities(call)) {
-      String method = ClassUtils.getQualifiedMethodName(call.getMethod());
-      String logger = loggerOf(method);
-
-      findings.advise(
-          logger,
-          ("@Locked may not take effect on %s: its JPA session keeps the entities that it loaded"
-                  + " before the lock, so an update to them can be lost: set fence = true, or"
-                  + " spring.jpa.open-in-view=false. Either needs @Locked on the outermost"
-                  + " transactional method. If the method uses none of those entities, set"
-                  + " logging.level.%s=error")
-              .formatted(method, logger));
-    }
-  }
-
-  /**
-   * Returns the child logger that silences a false alarm. Spring Boot would drop the {@code $} of a
-   * nested class from a property's name, and all letters outside ASCII.
-   */
-  static String loggerOf(String method) {
-    StringBuilder logger = new StringBuilder(Findings.LOGGER + ".unfenced.");
-
-    for (char letter : method.replace('$', '.').toCharArray()) {
-      logger.append(letter < 0x80 ? String.valueOf(letter) : "u%04x".formatted((int) letter));
-    }
-    return logger.toString();
-  }
-
-  private boolean inheritsEntities(MethodInvocation call) {
-    boolean hasEntities =
-        TransactionSynchronizationManager.getResourceMap().values().stream()
-            .anyMatch(resource -> JpaSession.ofResource(resource).hasEntities());
-
-    // The entities that a test has set up say nothing about the application.
-    if (!hasEntities || TestTransactions.isCurrent()) {
-      return false;
-    }
-
-    // A method that suspends its caller's transaction gets a new session.
-    return !TransactionGuard.isActive() || joins(call);
   }
 
   private boolean joins(MethodInvocation call) {

@@ -110,6 +110,12 @@ public final class LeaseholdAutoConfiguration {
   }
 
   @Bean
+  @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
+  static RefreshAdvisor leaseholdRefreshAdvisor(LockedAdvisor lock) {
+    return new RefreshAdvisor(lock);
+  }
+
+  @Bean
   static FenceSchema leaseholdFenceSchema(
       ConfigurableListableBeanFactory beans, Environment environment) {
     return new FenceSchema(beans, environment);

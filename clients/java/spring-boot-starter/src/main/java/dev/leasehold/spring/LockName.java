@@ -9,8 +9,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import java.util.concurrent.atomic.AtomicBoolean;
-import org.apache.commons.logging.LogFactory;
+import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
 import org.springframework.beans.factory.BeanFactory;
 import org.springframework.context.expression.BeanFactoryResolver;
@@ -36,12 +35,17 @@ final class LockName {
   private final String template;
   private final List<Expression> parts;
   private final Map<String, Integer> argumentIndexes;
-  private final AtomicBoolean hasWarned = new AtomicBoolean();
+  private final Consumer<String> mistakes;
   private final StandardEvaluationContext sharedContext = new StandardEvaluationContext();
 
-  /** Parses the template. Throws if it is malformed, or names a parameter that the method lacks. */
-  LockName(String template, Method method, BeanFactory beans) {
+  /**
+   * Parses the template. Throws if it is malformed, or names a parameter that the method lacks.
+   *
+   * @param mistakes receives the reason why a call's locks would not exclude other calls
+   */
+  LockName(String template, Method method, BeanFactory beans, Consumer<String> mistakes) {
     this.template = template;
+    this.mistakes = mistakes;
     Expression whole = PARSER.parseExpression(template, ParserContext.TEMPLATE_EXPRESSION);
     parts =
         whole instanceof CompositeStringExpression composite
@@ -58,8 +62,17 @@ final class LockName {
     }
   }
 
-  /** Returns the name of one lock, even if an expression yields a collection. */
+  /** Returns the name of one lock. A collection that has elements is reported as a mistake. */
   String evaluate(@Nullable Object bean, @Nullable Object[] arguments) {
+    return join(bean, arguments, () -> reportOneLock("use `names` to lock each element"));
+  }
+
+  /** Returns a name such as {@code item:[]}, for a call in which {@link #evaluateEach} has none. */
+  String evaluateEmpty(@Nullable Object bean, @Nullable Object[] arguments) {
+    return join(bean, arguments, () -> {});
+  }
+
+  private String join(@Nullable Object bean, @Nullable Object[] arguments, Runnable onElements) {
     StandardEvaluationContext context = context(bean, arguments);
     StringBuilder name = new StringBuilder();
 
@@ -67,7 +80,7 @@ final class LockName {
       Object value = part.getValue(context);
       Collection<?> elements = elementsOf(value);
       if (elements != null && !elements.isEmpty()) {
-        warnOfOneLock("use `names` to lock each element");
+        onElements.run();
       }
 
       // An array has no text of its own, so it is written like a list.
@@ -134,20 +147,28 @@ final class LockName {
           .toList();
     }
 
-    if (value instanceof Map || (value instanceof Iterable && !(value instanceof Path))) {
-      warnOfOneLock("pass a collection, such as its keySet() or toList()");
+    if (hidesElements(value)) {
+      reportOneLock("pass a collection, such as its keySet() or toList()");
     }
 
     return List.of(text(value, origin));
   }
 
-  private void warnOfOneLock(String remedy) {
-    if (!hasWarned.getAndSet(true)) {
-      LogFactory.getLog(Locked.class)
-          .warn(
-              "@Locked takes one lock for all elements in \"%s\", so calls that share an element do not exclude each other: %s"
-                  .formatted(template, remedy));
+  /** A path is a single value, and so is an iterable without elements, such as a JSON text node. */
+  private static boolean hidesElements(@Nullable Object value) {
+    if (value instanceof Map<?, ?> map) {
+      return !map.isEmpty();
     }
+    return value instanceof Iterable<?> iterable
+        && !(value instanceof Path)
+        && iterable.iterator().hasNext();
+  }
+
+  private void reportOneLock(String remedy) {
+    mistakes.accept(
+        ("\"%s\" names one lock for all elements, so calls that share an element do not exclude each"
+                + " other: %s. If the elements together are one key, call its toString()")
+            .formatted(template, remedy));
   }
 
   private static String describe(Expression part) {

@@ -17,7 +17,7 @@ import org.springframework.core.annotation.AliasFor;
  * CompletionStage} holds the lock until that completes. One that returns a {@code Mono} or a {@code
  * Flux} acquires it on subscription without blocking, as does a Kotlin {@code suspend} function,
  * and is cancelled by a loss. The application fails to start if the annotation cannot take effect,
- * as on a private method.
+ * as on a private method. Hibernate's entities from before the lock get the database's values.
  *
  * <p>Durations have Spring Boot's format, such as {@code 500ms}, {@code 10s} or {@code PT5M}. All
  * text attributes may contain <code>${property}</code> placeholders.
@@ -87,7 +87,7 @@ public @interface Locked {
    * How long the store keeps the lock if this host dies.
    *
    * @return a duration of 400 ms to 24 h; by default {@code leasehold.ttl}, or if that is not set,
-   *     30 s or a longer lease up to 5 minutes
+   *     30 s or a longer lease, up to the limit of the store
    */
   String ttl() default "";
 

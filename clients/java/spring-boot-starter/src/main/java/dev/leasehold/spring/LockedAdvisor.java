@@ -12,7 +12,7 @@ import org.aopalliance.intercept.MethodInvocation;
 import org.jspecify.annotations.Nullable;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.aop.support.StaticMethodMatcherPointcutAdvisor;
-import org.springframework.beans.factory.config.ConfigurableBeanFactory;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.core.annotation.AnnotationUtils;
 import org.springframework.core.env.Environment;
 import org.springframework.util.function.SingletonSupplier;
@@ -28,12 +28,14 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
 
   private final Map<Method, LockedMethod> methods = new ConcurrentHashMap<>();
   private final JoinedTransactions joined = new JoinedTransactions();
-  private final ConfigurableBeanFactory beans;
+  private final ConfigurableListableBeanFactory beans;
   private final Supplier<Leasehold> client;
   private final Supplier<Findings> findings;
   private final Supplier<Sequences.Mode> streams;
 
-  LockedAdvisor(ConfigurableBeanFactory beans, Environment environment) {
+  private volatile boolean watchesJpa;
+
+  LockedAdvisor(ConfigurableListableBeanFactory beans, Environment environment) {
     this.beans = beans;
 
     // These are looked up at their first use. Spring creates advisors so early that a bean which is
@@ -54,6 +56,11 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
 
   Findings findings() {
     return findings.get();
+  }
+
+  /** Returns whether JPA's sessions have the history that a refresh needs. */
+  boolean watchesJpa() {
+    return watchesJpa;
   }
 
   /** Reports a declared result whose work the lock cannot cover. */
@@ -83,10 +90,13 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
 
     try {
       LeaseholdProperties defaults = beans.getBean(LeaseholdProperties.class);
-      LockedMethod parsed = new LockedMethod(method, defaults, streams.get(), beans);
+      LockedMethod parsed = new LockedMethod(method, defaults, streams.get(), beans, findings());
       if (parsed.isFenced) {
         beans.getBean(FenceSchema.class).initialize();
+      }
+      if (parsed.isFenced || RefreshAdvisor.hasOpenInView(beans)) {
         JpaSession.watchAll(beans);
+        watchesJpa = true;
       }
 
       methods.put(method, parsed);

@@ -109,9 +109,10 @@ final class LockedCall {
 
     List<LeaseLock> members =
         missing.stream().map(name -> locks.getLock(name, method.options)).toList();
-    // Report a caller's transaction or JPA session whose data may be older than the lock.
+    // The data of a caller's transaction or JPA session may be older than a new lock.
     if (!method.isFenced && !members.stream().allMatch(LeaseLock::isHeldByCurrentThread)) {
       joined.check(call, findings);
+      RefreshAdvisor.requestRefresh(call);
     }
     if (method.isFenced && !missing.isEmpty()) {
       TestTransactions.noteCaller(call);

@@ -8,6 +8,7 @@ import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Optional;
 import java.util.Set;
+import java.util.function.Consumer;
 import java.util.stream.Stream;
 import org.aopalliance.intercept.MethodInvocation;
 import org.springframework.beans.factory.config.ConfigurableBeanFactory;
@@ -47,7 +48,8 @@ final class LockedMethod {
       Method method,
       LeaseholdProperties defaults,
       Sequences.Mode streams,
-      ConfigurableBeanFactory beans) {
+      ConfigurableBeanFactory beans,
+      Findings findings) {
     MergedAnnotations annotations = annotations(method);
     MergedAnnotation<Locked> merged = annotations.get(Locked.class);
     Locked locked = merged.synthesize();
@@ -78,9 +80,10 @@ final class LockedMethod {
 
     // An interface's annotation refers to the interface's parameter names.
     Method source = merged.getSource() instanceof Method declared ? declared : method;
+    Consumer<String> mistakes = reason -> findings.reportMistake(method, reason);
     names =
         templates(locked, text).stream()
-            .map(template -> new LockName(template, source, beans))
+            .map(template -> new LockName(template, source, beans, mistakes))
             .toList();
     locksEachElement = locked.names().length > 0;
 
@@ -107,7 +110,7 @@ final class LockedMethod {
     // If all collections are empty, lock one name such as "item:[]", so that the method can always
     // rely on having a hold.
     return all.isEmpty()
-        ? List.of(names.get(0).evaluate(bean, call.getArguments()))
+        ? List.of(names.get(0).evaluateEmpty(bean, call.getArguments()))
         : List.copyOf(all);
   }
 

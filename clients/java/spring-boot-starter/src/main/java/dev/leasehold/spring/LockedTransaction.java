@@ -2,6 +2,7 @@ package dev.leasehold.spring;
 
 import dev.leasehold.Fence;
 import dev.leasehold.Hold;
+import dev.leasehold.InvalidRequestException;
 import dev.leasehold.LockLostException;
 import dev.leasehold.spring.hibernate.JpaSession;
 import java.lang.reflect.Method;
@@ -248,9 +249,9 @@ final class LockedTransaction implements TransactionSynchronization {
       rows.addAll(names);
       database.write(missing);
       fenced.addAll(names);
-    } catch (LockLostException stale) {
-      rejection = stale;
-      throw stale;
+    } catch (LockLostException | InvalidRequestException e) {
+      rejection = e;
+      throw e;
     }
   }
 
@@ -260,8 +261,10 @@ final class LockedTransaction implements TransactionSynchronization {
    */
   private void refresh(JpaSession session, MethodInvocation call, Findings findings) {
     try {
+      // Start-up misses a factory that is no bean.
+      session.watch();
       session.refresh(
-          call, doubt -> findings.reportSuspicion(call.getMethod(), doubt), findings::advise);
+          call, data -> findings.reportOldData(call.getMethod(), data), findings::advise);
     } catch (RuntimeException e) {
       rejection = e;
       throw e;

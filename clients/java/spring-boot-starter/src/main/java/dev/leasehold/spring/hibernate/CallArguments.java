@@ -36,7 +36,7 @@ import org.springframework.beans.BeanUtils;
 import org.springframework.util.ReflectionUtils;
 
 /**
- * Finds the entities that a fenced method's arguments lead to. No refresh can reach a detached one.
+ * Finds the entities that a locked method's arguments lead to. No refresh can reach a detached one.
  *
  * <p>The search follows fields, elements and loaded associations. It ends at an unloaded
  * collection: through those, the current user leads to most of a typical model, which would all
@@ -102,6 +102,11 @@ final class CallArguments {
     Object entity = Hibernate.unproxy(value);
     EntityPersister type = entityTypeOf(entity);
     if (type == null || session.getPersistenceContextInternal().isEntryFor(entity)) {
+      return;
+    }
+
+    // Hibernate rejects the write of an outdated version, and never writes an immutable entity.
+    if (type.isVersioned() || !type.isMutable()) {
       return;
     }
 
@@ -293,8 +298,8 @@ final class CallArguments {
   }
 
   /** Only the database can tell a detached entity from a new one with an assigned ID. */
-  List<String> doubts(StoredCopies copies) {
-    List<String> doubts = new ArrayList<>();
+  List<OldData> doubts(StoredCopies copies) {
+    List<OldData> doubts = new ArrayList<>();
 
     detachedIds.forEach(
         (type, ids) -> {

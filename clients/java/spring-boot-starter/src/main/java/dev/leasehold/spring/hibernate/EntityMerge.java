@@ -74,7 +74,7 @@ final class EntityMerge {
 
   private void mergeColumn(int property) {
     if (isAlwaysDirty(property)) {
-      refresh.warnings.add(Doubt.ALWAYS_DIRTY.about(entity.nameOf(property)));
+      refresh.oldData.add(Doubt.ALWAYS_DIRTY.about(entity.nameOf(property)));
     }
     if (!differs(property)) {
       return;

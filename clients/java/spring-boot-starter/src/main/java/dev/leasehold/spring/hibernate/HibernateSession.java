@@ -29,8 +29,8 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 import org.springframework.util.ClassUtils;
 
 /**
- * The {@code JpaSession} for Hibernate 6 or 7. It keeps a fenced transaction from using data that
- * the session or its caches have read before the fence. This class needs Hibernate and spring-orm.
+ * The {@code JpaSession} for Hibernate 6 or 7. It keeps a locked method from using data that the
+ * session or its caches have read before the lock. This class needs Hibernate and spring-orm.
  */
 final class HibernateSession implements JpaSession {
   /** Hibernate reads both names, and prefers the older one. */
@@ -148,14 +148,23 @@ final class HibernateSession implements JpaSession {
   }
 
   @Override
-  public void refresh(MethodInvocation call, Consumer<String> doubts, Consumer<String> advice) {
-    // Start-up misses a factory that is no bean.
+  public void watch() {
     watch(session.getEntityManagerFactory());
+  }
 
+  @Override
+  public void refresh(MethodInvocation call, Consumer<OldData> doubts, Consumer<String> advice) {
     if (hasEntities()) {
       Internals.require(() -> compareWithDatabase(call, doubts, advice));
     } else {
       Internals.attempt(() -> compareWithDatabase(call, doubts, advice));
+    }
+  }
+
+  @Override
+  public void endRefresh() {
+    if (session.isOpen() && !session.isTransactionInProgress()) {
+      Internals.attempt(() -> history().hooks.complete());
     }
   }
 
@@ -166,7 +175,7 @@ final class HibernateSession implements JpaSession {
   }
 
   private void compareWithDatabase(
-      MethodInvocation call, Consumer<String> doubts, Consumer<String> advice) {
+      MethodInvocation call, Consumer<OldData> doubts, Consumer<String> advice) {
     CallArguments arguments = new CallArguments(session, call);
     if (!arguments.hasDetachedEntities() && !hasEntities()) {
       return;
@@ -174,17 +183,17 @@ final class HibernateSession implements JpaSession {
 
     Consumer<String> methodAdvice =
         text -> advice.accept(ClassUtils.getQualifiedMethodName(call.getMethod()) + " " + text);
-    List<String> warnings = new ArrayList<>();
+    List<OldData> oldData = new ArrayList<>();
     try (StoredCopies copies = new StoredCopies(session)) {
-      warnings.addAll(arguments.doubts(copies));
-      warnings.addAll(new SessionRefresh(session, copies, arguments, methodAdvice).run());
+      oldData.addAll(arguments.doubts(copies));
+      oldData.addAll(new SessionRefresh(session, copies, arguments, methodAdvice).run());
     } catch (StaleStateException e) {
       throw new ObjectOptimisticLockingFailureException(String.valueOf(e.getMessage()), e);
     } catch (PersistenceException e) {
       throw new JpaSystemException(e);
     }
 
-    warnings.forEach(doubts);
+    oldData.forEach(doubts);
     warnIfCostly(call.getMethod(), advice);
   }
 
@@ -193,7 +202,7 @@ final class HibernateSession implements JpaSession {
 
     if (history.refreshes > 1 && history.refreshedEntities > MAX_REFRESHED_ENTITIES) {
       advice.accept(
-          ("a request that calls %s has read more than %d entities again, since each fenced call"
+          ("a request that calls %s has read more than %d entities again, since each locked call"
                   + " reads the whole JPA session: pass IDs, and clear the EntityManager between"
                   + " the calls, or set spring.jpa.open-in-view=false")
               .formatted(ClassUtils.getQualifiedMethodName(method), MAX_REFRESHED_ENTITIES));

@@ -8,7 +8,7 @@ import org.springframework.util.ClassUtils;
 
 /**
  * Runs the code that uses Hibernate's internals, which any version may change. Once they have
- * proved to differ, each fenced call with loaded entities fails, and all other work continues.
+ * proved to differ, each locked call with loaded entities fails, and all other work continues.
  */
 final class Internals {
   /** The annotation is part of the API since Hibernate 6.6. */
@@ -22,14 +22,14 @@ final class Internals {
 
   private Internals() {}
 
-  /** Runs a step without which a fenced method could use old data. */
+  /** Runs a step without which a locked method could use old data. */
   static void require(Runnable step) {
     attempt(step);
 
     if (mismatch != null) {
       throw new IllegalStateException(
-          ("fence = true cannot bring loaded entities up to date on Hibernate %s: set"
-                  + " spring.jpa.open-in-view=false and load them inside the fenced method, or use"
+          ("@Locked cannot bring loaded entities up to date on Hibernate %s: set"
+                  + " spring.jpa.open-in-view=false and load them inside the locked method, or use"
                   + " a version of Leasehold that supports this Hibernate")
               .formatted(Version.getVersionString()),
           mismatch);

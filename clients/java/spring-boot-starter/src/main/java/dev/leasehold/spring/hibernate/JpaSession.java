@@ -11,7 +11,7 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 import org.springframework.util.ClassUtils;
 
 /**
- * What a fence needs from this thread's JPA session. Only Hibernate offers it, and without
+ * What a locked method needs from this thread's JPA session. Only Hibernate offers it, and without
  * Hibernate every method does nothing. It is public only for the starter, and is not part of the
  * API.
  */
@@ -33,7 +33,7 @@ public interface JpaSession {
     return HAS_HIBERNATE ? HibernateSession.of(resource) : NONE;
   }
 
-  /** Watches each factory. Only a fenced method calls for that, since it costs time and memory. */
+  /** Watches each factory. That costs time and memory, so it needs a fence or open-in-view. */
   static void watchAll(BeanFactory beans) {
     if (HAS_HIBERNATE) {
       HibernateSession.watchAll(beans);
@@ -43,6 +43,9 @@ public interface JpaSession {
   private static boolean isPresent(String className) {
     return ClassUtils.isPresent(className, JpaSession.class.getClassLoader());
   }
+
+  /** Watches this session's factory, which the start-up may have left out. */
+  default void watch() {}
 
   /** Returns whether a transaction has begun, but takes its connection at its first statement. */
   default boolean awaitsConnection() {
@@ -70,7 +73,13 @@ public interface JpaSession {
    * @param doubts receives each reason why data may be out of date
    * @param advice receives a warning about the cost
    */
-  default void refresh(MethodInvocation call, Consumer<String> doubts, Consumer<String> advice) {}
+  default void refresh(MethodInvocation call, Consumer<OldData> doubts, Consumer<String> advice) {}
+
+  /**
+   * Gives the caller its own view of the entities back after a refresh outside of a transaction.
+   * Inside one, its completion does so.
+   */
+  default void endRefresh() {}
 
   /** Returns the callback that tells a later refresh about this transaction's JDBC statements. */
   default Optional<Consumer<String>> jdbcListener() {

@@ -38,7 +38,7 @@ final class ManagedEntity {
   final Object[] loaded;
 
   /** Warnings about what was left as it is. */
-  final Set<String> doubts = new LinkedHashSet<>();
+  final Set<OldData> doubts = new LinkedHashSet<>();
 
   /** Whether a change was taken over that only another writer can have made. */
   boolean isChangedElsewhere;
@@ -208,6 +208,6 @@ final class ManagedEntity {
     return new StaleStateException(
         subject
             + " was changed both in the database and in this request's session: pass the ID,"
-            + " and load and modify the entity inside the fenced method");
+            + " and load and modify the entity inside the locked method");
   }
 }

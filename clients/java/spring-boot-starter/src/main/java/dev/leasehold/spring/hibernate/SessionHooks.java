@@ -63,6 +63,11 @@ final class SessionHooks implements SessionEventListener {
 
   @Override
   public void transactionCompletion(boolean isCommitted) {
+    complete();
+  }
+
+  /** Runs the steps that wait for the end of the transaction, and drops those for its flushes. */
+  void complete() {
     List<Runnable> steps = List.copyOf(completionSteps);
     completionSteps.clear();
     flushSteps.clear();

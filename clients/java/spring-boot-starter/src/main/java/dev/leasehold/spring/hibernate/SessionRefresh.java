@@ -23,7 +23,7 @@ import org.hibernate.persister.entity.EntityPersister;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Brings a session up to date after a fence, since what it has read earlier may lack the previous
+ * Brings a session up to date under a lock, since what it has read earlier may lack the previous
  * holder's writes.
  *
  * <p>It compares each entity with a copy from the database, and each column takes the stored value.
@@ -47,9 +47,9 @@ final class SessionRefresh {
   final CallArguments arguments;
   final ColumnValues columns;
   final StoredCopies copies;
-  final Set<String> warnings = new LinkedHashSet<>();
+  final Set<OldData> oldData = new LinkedHashSet<>();
 
-  /** Logs a text after the fenced method's name. Unlike a warning, it never fails the call. */
+  /** Logs a text after the locked method's name. Unlike old data, it never fails the call. */
   final Consumer<String> advice;
 
   /** The entities whose row another writer has updated or deleted. */
@@ -76,8 +76,8 @@ final class SessionRefresh {
     this.advice = advice;
   }
 
-  /** Returns the warnings about what was left as it is. */
-  Set<String> run() {
+  /** Returns what was left as it is. */
+  Set<OldData> run() {
     listEntities();
     List<EntityMerge> rows = readRows();
 
@@ -95,8 +95,8 @@ final class SessionRefresh {
     history.refreshes++;
     history.refreshedEntities += rows.size();
 
-    entities.values().forEach(entity -> warnings.addAll(entity.doubts));
-    return warnings;
+    entities.values().forEach(entity -> oldData.addAll(entity.doubts));
+    return oldData;
   }
 
   @SuppressWarnings("ReferenceEquality")

@@ -76,7 +76,9 @@ final class StandIn {
     return standIn;
   }
 
-  /** Without a fence, the method would have seen its caller's members, and it may rely on that. */
+  /**
+   * Without a refresh, the method would have seen its caller's members, and it may rely on that.
+   */
   void adviseIfFullyLoaded() {
     if (refresh.history.wasLazilyLoaded(context.getCollectionEntry(replacement))) {
       refresh.advice.accept(
