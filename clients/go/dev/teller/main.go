@@ -150,6 +150,8 @@ func play(ctx context.Context, layer layer, client locker) error {
 		return client.Do(ctx, "", func(ctx context.Context, hold *leasehold.Hold) error {
 			return layer.transaction(ctx, func(h handle) error { return withdrawInSavepoints(hold, h) })
 		})
+	case "reading":
+		return fenceAfterRead(ctx, layer, client)
 	case "rolling back":
 		return withdrawAroundFence(ctx, layer, client, rollingBack)
 	case "without savepoints":

@@ -31,6 +31,21 @@ func withdrawAroundFence(ctx context.Context, layer layer, client locker, wrappe
 	})
 }
 
+// fenceAfterRead fixes a MySQL transaction's snapshot before its fence.
+func fenceAfterRead(ctx context.Context, layer layer, client locker) error {
+	return client.Do(ctx, "", func(ctx context.Context, hold *leasehold.Hold) error {
+		return layer.transaction(ctx, func(h handle) error {
+			if err := h.exec("SELECT balance FROM account"); err != nil {
+				return err
+			}
+			if err := hold.Fence(leasehold.MySQL, h.exec); err != nil {
+				return err
+			}
+			return h.withdraw()
+		})
+	})
+}
+
 type wrapper func(leasehold.ExecFunc) leasehold.ExecFunc
 
 func rollingBack(exec leasehold.ExecFunc) leasehold.ExecFunc {
