@@ -280,17 +280,24 @@ def test_privileges_on_columns_are_enough(command: list[str], bank: Bank, url: s
 
 
 @cases(lambda layer, _server: layer.name.endswith(NODE_LAYERS_WITH_A_FUNCTION))
-def test_node_checks_a_function_without_results(command: list[str], bank: Bank, url: str) -> None:
+def test_node_checks_a_function_without_results(
+    case: tuple[Layer, str], command: list[str], bank: Bank, url: str
+) -> None:
+    layer, _ = case
+
     with closing(Teller(command, url)) as teller:
+        # This library fails its transaction after any error, so also after the one for the proof.
+        if layer.name.endswith("/postgres-js"):
+            assert teller.play("silent") == "failed", teller.detail
+            assert bank.balance() == 100
+
         assert teller.play("silent") == "done", teller.detail
         assert (bank.balance(), list(bank.tokens())) == (90, [LOCK])
 
         bank.record_holder(LOCK)
         assert teller.play("silent") == "stale", teller.detail
 
-        # PostgreSQL aborts the transaction itself.
-        if bank.url.startswith("postgres"):
-            assert teller.play("catching") == "failed", teller.detail
+        assert teller.play("catching") == "invalid", teller.detail
 
     assert bank.balance() == 90
 
@@ -383,16 +390,49 @@ def test_node_rejects_a_lazy_query(command: list[str], bank: Bank, url: str) -> 
 @cases(
     lambda layer, server: layer.name.endswith(("/mysql2-prepared", "/knex")) and server == "mariadb"
 )
-def test_node_warns_once_of_a_doubtful_function(
+def test_node_rejects_a_function_that_reports_no_error(
     command: list[str], bank: Bank, url: str, scenario: str
 ) -> None:
     bank.record_holder(LOCK)
 
     with closing(Teller(command, url)) as teller:
-        assert teller.play(scenario) == "done", teller.detail
-        assert teller.play(scenario) == "done", teller.detail
+        assert teller.play(scenario) == "invalid", teller.detail
+        assert teller.play(scenario) == "invalid", teller.detail
 
-    assert teller.warnings.count("may not have run") == 1
+    assert bank.balance() == 100
+
+
+@pytest.mark.parametrize("case", [(PG, "postgres"), (MYSQL2, "mariadb")], ids=["pg", "mysql2"])
+def test_node_commits_nothing_without_await(command: list[str], bank: Bank, url: str) -> None:
+    with closing(Teller(command, url)) as teller:
+        assert teller.play("unawaited") == "invalid", teller.detail
+
+    assert "was not awaited" in teller.detail
+    assert bank.balance() == 100
+
+
+@pytest.mark.parametrize(
+    "case", [(MYSQL2, "mariadb"), (DATABASE_SQL, "mariadb")], ids=["node", "go"]
+)
+def test_a_read_before_the_fence_fails_only_if_it_is_old(
+    command: list[str], bank: Bank, url: str
+) -> None:
+    statement = bank.statement(LOCK, token=1)
+
+    with closing(Teller(command, url)) as teller, closing(bank.connect()) as previous:
+        cursor = previous.cursor()
+        cursor.execute("BEGIN")
+        cursor.execute(statement.sql, statement.parameters)
+        teller.begin("reading")
+        eventually(bank.has_blocked_statement)
+        cursor.execute("UPDATE account SET balance = 50")
+        cursor.execute("COMMIT")
+
+        assert teller.outcome() == "invalid", teller.detail
+        assert "retry in a new transaction" in teller.detail
+        assert teller.play("reading") == "done", teller.detail
+
+    assert bank.balance() == 40
 
 
 def scenario_on(layer: Layer, server: str, scenario: str) -> Any:

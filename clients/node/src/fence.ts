@@ -37,6 +37,22 @@ ON DUPLICATE KEY UPDATE
       * 9223372036854775807),
   claim = VALUES(claim)`;
 
+// This locks a row without changing it. A new row gets the token before the writer's.
+const MYSQL_LOCK_ROW = `INSERT INTO leasehold_fence (resource, token, claim) VALUES (?, ?, ?)
+ON DUPLICATE KEY UPDATE resource = resource`;
+
+// This overflows if the transaction's snapshot, which the inner query reads, lacks the commit of an
+// earlier holder. The error then quotes "leasehold_old_snapshot". A stale holder passes.
+const MYSQL_SNAPSHOT_CHECK = `SELECT LENGTH(CONCAT(_ascii X'6c65617365686f6c645f6f6c645f736e617073686f74', newest.token))
+  * (COALESCE((SELECT seen.token FROM leasehold_fence AS seen WHERE seen.resource = ?), 0) <> newest.token AND newest.token <= ?)
+  * 9223372036854775807
+FROM leasehold_fence AS newest WHERE newest.resource = ? FOR UPDATE`;
+
+const OLD_SNAPSHOT =
+  "this transaction read data before the previous holder of the lock had committed, and would " +
+  "keep seeing that old data: roll back, and retry in a new transaction that fences before its " +
+  "first read";
+
 // KEYS[1] is the value, and KEYS[2] has "TOKEN CLAIM" of its newest holder. ARGV has the caller's
 // token, its claim, and for a write the new value.
 const REDIS_CHECK = `local token, newest, claim = ARGV[1], string.match(redis.call('GET', KEYS[2]) or '', '^(%d+) (%x+)$')
@@ -71,36 +87,58 @@ export interface Fence {
   claim: string;
 }
 
-/** @internal Runs one statement per lock. All languages use this order, to avoid deadlocks. */
+/** @internal Writes the fence of each lock. All languages use this order, to avoid deadlocks. */
 export async function fenceTransaction(transaction: Transaction, fences: Fence[]): Promise<void> {
   const sorted = fences.toSorted((a, b) =>
     Buffer.compare(Buffer.from(a.name), Buffer.from(b.name)),
   );
 
-  try {
-    // The probe checks that a transaction is open. Without a probe, the write checks that itself.
-    // Nothing is then awaited before it, so that the caller's next statement cannot overtake it.
-    if (transaction.probe) await transaction.probe();
+  const { database } = transaction;
+  const checks = database === "mysql" ? snapshotChecks(sorted) : [];
+  const steps = [
+    ...checks.map((statement) => () => transaction.execute(statement)),
+    ...sorted.map(
+      (fence) => () =>
+        explainRejection(fence.name, transaction.write(writeStatement(database, fence))),
+    ),
+  ];
 
-    for (const fence of sorted) {
-      const statement = writeStatement(transaction.database, fence);
-      await explainRejection(fence.name, transaction.write(statement));
-    }
+  try {
+    await transaction.run(steps);
   } catch (cause) {
     // Pass our own errors on unsearched, since they quote a lock's name, which may contain any of
     // these codes. The codes are those of PostgreSQL and MySQL for a missing table. The last is
     // MySQL's error number as Prisma words it.
-    if (cause instanceof LockError || !mentions(cause, /42P01|42S02|Code: `1146`/)) throw cause;
+    if (cause instanceof LockError) throw cause;
+    if (database === "mysql" && mentions(cause, /leasehold_old_snapshot/)) {
+      throw new InvalidRequestError(OLD_SNAPSHOT, { cause });
+    }
+    if (!mentions(cause, /42P01|42S02|Code: `1146`/)) throw cause;
 
     const why = "the table leasehold_fence is missing: create it with a statement of FENCE_TABLE";
     throw new InvalidRequestError(why, { cause });
   }
 }
 
-/** Spells the texts in hex, so that nothing in them can pass for a quote or a placeholder. */
-function writeStatement(database: Database, { name, token, claim }: Fence): string {
-  const hex = (value: string): string => Buffer.from(value).toString("hex");
+/** Spells a text in hex, so that nothing in it can pass for a quote or a placeholder. */
+function hex(value: string): string {
+  return Buffer.from(value).toString("hex");
+}
 
+/** A check takes a snapshot if there is none, so all rows are locked first. */
+function snapshotChecks(fences: Fence[]): string[] {
+  const lockRow = ({ name, token, claim }: Fence): string => {
+    const previous = token > 1n ? token - 1n : 1n;
+    const values = `X'${hex(name)}', ${String(previous)}, _ascii X'${hex(claim)}'`;
+    return MYSQL_LOCK_ROW.replace("?, ?, ?", values);
+  };
+  const check = ({ name, token }: Fence): string =>
+    MYSQL_SNAPSHOT_CHECK.replace("<= ?", `<= ${String(token)}`).replaceAll("?", `X'${hex(name)}'`);
+
+  return [...fences.map(lockRow), ...fences.map(check)];
+}
+
+function writeStatement(database: Database, { name, token, claim }: Fence): string {
   if (database === "mysql") {
     const values = `X'${hex(name)}', ${String(token)}, _ascii X'${hex(claim)}'`;
     return MYSQL_WRITE.replace("?, ?, ?", values);

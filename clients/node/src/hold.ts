@@ -27,10 +27,6 @@ import { transactionOf } from "./transaction.js";
 import type { Database, ExecuteSql, SqlConnection } from "./transaction.js";
 import { watchForAwait } from "./unawaited.js";
 
-const FENCE_NOT_AWAITED =
-  "fence() was not awaited, so a query may have run before the fence, and an update can be lost: " +
-  "write `await lock.fence(...)`";
-
 /** The promise that `finish` returns, to be resolved once the release or the detach is complete. */
 interface Ending {
   promise: Promise<void>;
@@ -225,20 +221,10 @@ export class Hold implements Held, Subscriber {
   }
 
   fence(target: SqlConnection | Database, execute?: ExecuteSql): Promise<void> {
-    const fencing = this.#fence(target, execute);
-
-    // A driver's connection gets the fence before the caller's next query. The general form sends
-    // several statements, which that query could overtake. The client cannot see that query, so it
-    // only warns.
-    if (typeof target !== "string") return fencing;
-    return watchForAwait(fencing, () => {
-      protocol.warnOnce(FENCE_NOT_AWAITED);
+    return watchForAwait(async (isAwaited) => {
+      const fences = this.#fences();
+      await fenceTransaction(transactionOf(target, execute, isAwaited), fences);
     });
-  }
-
-  async #fence(target: SqlConnection | Database, execute?: ExecuteSql): Promise<void> {
-    const fences = this.#fences();
-    await fenceTransaction(transactionOf(target, execute), fences);
   }
 
   fenceValue(client: RedisClient, key: string, lock?: string): FencedValue {

@@ -1,8 +1,9 @@
 // Judges by its results whether the function in `fence(database, execute)` executes SQL.
 //
 // A lazy query builder, or a wrapper without its `await`, reports no error and would let every stale
-// holder pass. A statement that must fail would expose it, but would also break correct functions:
-// those that roll back after an error, as postgres.js does, and test doubles.
+// holder pass. A statement that must fail exposes it, but also breaks correct functions: those that
+// roll back after an error, as postgres.js does, and test doubles. So only a function whose result
+// shows no write gets one.
 
 import { InvalidRequestError } from "./errors.js";
 
@@ -11,12 +12,16 @@ const LAZY_RESULT =
   "each statement, and return the promise of your library";
 
 const NO_RESULT =
-  "the function that was passed to fence() resolved with nothing that shows a write, so its " +
-  "statement may not have run or may have failed: return the promise of your library, and do not " +
-  "catch its errors. A test double can resolve with []";
+  "the function that was passed to fence() resolved with nothing that shows a write, and reported " +
+  "no error for a statement that fails: return the promise of your library, and do not catch its " +
+  "errors. A test double can resolve with []";
 
-/** @internal Warns about the function that was passed to `fence`. */
-export type Warn = (message: string) => void;
+const ROLLED_BACK =
+  "the function that was passed to fence() resolved with nothing that shows a write, and rolled " +
+  "back after the error that checks it: return the result of your library";
+
+/** The text of each function that has reported an error. The server logs it, so one is enough. */
+const provenFunctions = new Set<string>();
 
 interface Evidence {
   /** Whether the event loop has turned since the fence began, as it does for I/O. */
@@ -25,17 +30,37 @@ interface Evidence {
   abortsOnError: boolean;
 }
 
-/** @internal Throws if a write has certainly not run, and warns if it may not have. */
-export function checkResult(
-  result: unknown,
-  { hasWaited, abortsOnError }: Evidence,
-  warn: Warn,
-): void {
-  if (isResponse(result)) return;
+/** @internal Returns false if a write may not have run, and throws if it certainly has not. */
+export function showsWrite(result: unknown, { hasWaited, abortsOnError }: Evidence): boolean {
+  if (isResponse(result)) return true;
   if (isQuery(result) && !hasWaited) throw new InvalidRequestError(LAZY_RESULT);
 
   const mayBeResponse = hasWaited && result !== undefined && !isQuery(result);
-  if (!(mayBeResponse && abortsOnError)) warn(NO_RESULT);
+  return mayBeResponse && abortsOnError;
+}
+
+/** @internal Rejects a function with which a stale holder would pass. `source` is its text. */
+export async function requireErrorReports(
+  execute: (sql: string) => Promise<unknown>,
+  source: string,
+): Promise<void> {
+  if (provenFunctions.has(source)) return;
+
+  await execute("SAVEPOINT leasehold_proof");
+  const [failure] = await Promise.allSettled([
+    execute("RELEASE SAVEPOINT leasehold_expects_this_error"),
+  ]);
+  if (failure.status === "fulfilled") throw new InvalidRequestError(NO_RESULT);
+
+  try {
+    await execute("ROLLBACK TO SAVEPOINT leasehold_proof");
+    await execute("RELEASE SAVEPOINT leasehold_proof");
+  } catch (cause) {
+    throw new InvalidRequestError(ROLLED_BACK, { cause });
+  }
+
+  // The text of a bound function says nothing about it.
+  if (!source.includes("[native code]")) provenFunctions.add(source);
 }
 
 /** Whether it has the shape of a library's result for a write: rows, or their count. */

@@ -4,7 +4,7 @@ import { setImmediate } from "node:timers";
 import { InvalidRequestError } from "./errors.js";
 import { invalid } from "./options.js";
 import { warnOnce } from "./protocol.js";
-import { checkResult, type Warn } from "./results.js";
+import { requireErrorReports, showsWrite } from "./results.js";
 import { nextTurn } from "./timers.js";
 
 /** MariaDB counts as `mysql`. */
@@ -18,11 +18,16 @@ export interface SqlConnection {
   query(sql: string, values: string[]): unknown;
 }
 
-/** @internal Either `probe` or `write` rejects outside a transaction. */
+/** Sends one statement of a fence. */
+type Step = () => Promise<unknown>;
+
+/** @internal Either `run` or `write` rejects outside a transaction. */
 export interface Transaction {
   database: Database;
-  probe?(): Promise<void>;
+  execute(sql: string): Promise<unknown>;
   write(sql: string): Promise<unknown>;
+  /** Sends the statements in order, and rejects with the first error. */
+  run(steps: Step[]): Promise<void>;
 }
 
 interface PostgresClient {
@@ -49,15 +54,32 @@ const ROLLED_BACK =
   "transaction expects, which undid any earlier writes and fences of that transaction: pass " +
   "errors on without rolling back";
 
+const NOT_AWAITED =
+  "fence() was not awaited, so a query could run before the fence, and an update could be lost: " +
+  "write `await lock.fence(...)`";
+
+/** These keep a transaction from committing. On MySQL, no error does that. */
+const ABORT = {
+  postgres: "RELEASE SAVEPOINT leasehold_fence_was_not_awaited",
+  mysql: "KILL CONNECTION CONNECTION_ID()",
+};
+
+/** Warns about the function that was passed to `fence`. */
+type Warn = (message: string) => void;
+
 /** @internal Takes the arguments of `fence`. */
-export function transactionOf(target: unknown, execute: unknown): Transaction {
+export function transactionOf(
+  target: unknown,
+  execute: unknown,
+  isAwaited: () => boolean,
+): Transaction {
   if (typeof target === "string") {
     if (target !== "postgres" && target !== "mysql") {
       throw invalid("the database", '"postgres" or "mysql"', target);
     }
     if (typeof execute !== "function") throw invalid("the last argument", "a function", execute);
 
-    return generalTransaction(target, execute as ExecuteSql);
+    return generalTransaction(target, execute as ExecuteSql, isAwaited);
   }
 
   // No driver is imported, so each is recognized by methods that its connections have and its pools
@@ -72,10 +94,18 @@ export function transactionOf(target: unknown, execute: unknown): Transaction {
   );
 }
 
-function generalTransaction(database: Database, callback: ExecuteSql): Transaction {
+function generalTransaction(
+  database: Database,
+  callback: ExecuteSql,
+  isAwaited: () => boolean,
+): Transaction {
   const call = requiringPromise(callback);
   const isInTransaction = database === "mysql" ? isInMysqlTransaction : isInPostgresTransaction;
   let hasReportedError = false;
+  let needsProof = false;
+
+  // A function's closures share their text, and bound functions differ only in their names.
+  const source = `${callback.name} ${callback.toString()}`;
 
   let hasWaited = false;
   setImmediate(() => (hasWaited = true));
@@ -90,20 +120,25 @@ function generalTransaction(database: Database, callback: ExecuteSql): Transacti
     } catch (error) {
       hasReportedError = true;
       throw error;
+    } finally {
+      await requireAwait();
     }
   }
 
-  // Each function gets its own warning, so that a harmless one hides no harmful one. Its closures
-  // share their text, and bound functions differ only in their names.
+  // The caller's queries could overtake the fence. This follows the first statement, so it is in
+  // time to stop their commit.
+  async function requireAwait(): Promise<void> {
+    // An `await` subscribes a few microtasks after the call.
+    if (!isAwaited()) await nextTurn();
+    if (isAwaited()) return;
+
+    await Promise.allSettled([call(ABORT[database])]);
+    throw new InvalidRequestError(NOT_AWAITED);
+  }
+
+  // Each function gets its own warning, so that a harmless one hides no harmful one.
   function warn(message: string): void {
-    const source = `${callback.name} ${callback.toString()}`;
     warnOnce(message, `${message} ${source}`);
-  }
-
-  async function probe(): Promise<void> {
-    if (!(await isInTransaction(execute, warn))) {
-      throw new InvalidRequestError(NO_TRANSACTION_OR_ROLLED_BACK);
-    }
   }
 
   async function write(sql: string): Promise<void> {
@@ -111,10 +146,22 @@ function generalTransaction(database: Database, callback: ExecuteSql): Transacti
 
     // An error of the probe has already shown that the function executes its statements.
     if (hasReportedError) return;
-    checkResult(result, { hasWaited, abortsOnError: database === "postgres" }, warn);
+    needsProof ||= !showsWrite(result, { hasWaited, abortsOnError: database === "postgres" });
   }
 
-  return { database, probe, write };
+  async function run(steps: Step[]): Promise<void> {
+    if (!(await isInTransaction(execute, warn))) {
+      throw new InvalidRequestError(NO_TRANSACTION_OR_ROLLED_BACK);
+    }
+    await runInTurn(steps);
+    if (needsProof) await requireErrorReports(execute, source);
+  }
+
+  return { database, execute, write, run };
+}
+
+async function runInTurn(steps: Step[]): Promise<void> {
+  for (const step of steps) await step();
 }
 
 // A probe is a statement of its own that checks for an open transaction. These two need none: the
@@ -126,6 +173,8 @@ function postgresTransaction(client: PostgresClient): Transaction {
 
   return {
     database: "postgres",
+    execute: async (sql) => await execute(sql),
+    run: runInTurn,
     async write(sql) {
       try {
         // Unlike `LOCK TABLE`, a savepoint also fails in the implicit transaction of one message.
@@ -144,6 +193,14 @@ function mysqlTransaction(connection: MysqlConnection): Transaction {
 
   return {
     database: "mysql",
+    execute: async (sql) => await execute(sql),
+    async run(steps) {
+      // The driver queues the statements, so all of them precede the caller's next one.
+      const results = await Promise.allSettled(steps.map((step) => step()));
+
+      const failure = results.find((result) => result.status === "rejected");
+      if (failure) throw failure.reason;
+    },
     async write(sql) {
       const response = (await execute(sql)) as { serverStatus?: number }[];
 

@@ -1,7 +1,5 @@
 // Notices a promise that nobody waits for, which usually means that an `await` is missing.
 
-import { setImmediate } from "node:timers";
-
 /** `await` calls `then` only if its operand is not a plain promise, so this must be a subclass. */
 class WatchedPromise<T> extends Promise<T> {
   isAwaited = false;
@@ -15,17 +13,10 @@ class WatchedPromise<T> extends Promise<T> {
   }
 }
 
-/** @internal Settles like `work`, and calls `onUnawaited` if nobody waited when `work` succeeded. */
-export function watchForAwait(work: Promise<void>, onUnawaited: () => void): Promise<void> {
+/** @internal Settles like `work`, which can ask whether anything waits for the returned promise. */
+export function watchForAwait(work: (isAwaited: () => boolean) => Promise<void>): Promise<void> {
   const watched: WatchedPromise<void> = new WatchedPromise((resolve, reject) => {
-    work.then(() => {
-      resolve();
-
-      // An `await` subscribes a few microtasks later, so look in the next turn of the event loop.
-      setImmediate(() => {
-        if (!watched.isAwaited) onUnawaited();
-      });
-    }, reject);
+    work(() => watched.isAwaited).then(resolve, reject);
   });
 
   return watched;

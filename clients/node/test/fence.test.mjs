@@ -1,7 +1,6 @@
 // Fenced values, and which holds can fence. The sale and `orms` try the SQL databases.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
 import { after, test } from "node:test";
 import { setImmediate as yieldTurn } from "node:timers/promises";
 import { createClient } from "@redis/client";
@@ -108,72 +107,75 @@ test("a test double that resolves with a result is accepted", async () => {
   });
 });
 
-test("the general form warns of a function that resolves with nothing", async () => {
-  const warned = once(process, "warning");
+/** Returns a function without a result that records its statements, and reports one error. */
+function reporting(statements, result) {
+  return async (sql) => {
+    statements.push(sql);
+    await yieldTurn();
+    if (sql.includes("expects_this_error")) throw new Error("no such savepoint");
+    return result;
+  };
+}
 
-  await locks.using("lazy", (lock) => lock.fence("postgres", () => yieldTurn()));
-
-  assert.match((await warned)[0].message, /resolved with nothing/);
-});
-
-test("each doubtful function gets one warning of its own", async () => {
-  const warnings = [];
-  const collect = (warning) => warnings.push(warning.message);
-  process.on("warning", collect);
-
-  await locks.using("doubtful", async (lock) => {
-    for (let round = 0; round < 3; round++) {
-      await lock.fence("mysql", () => yieldTurn(null));
-      await lock.fence("mysql", () => yieldTurn(0));
-    }
-  });
-
-  process.off("warning", collect);
-  assert.equal(warnings.filter((text) => text.includes("resolved with nothing")).length, 2);
-});
-
-test("a function may return the query that it has executed", async () => {
-  await locks.using("executed", async (lock) => {
-    for (const query of QUERIES) {
-      await assert.doesNotReject(lock.fence("mysql", () => yieldTurn(query)));
-    }
-  });
-});
-
-test("a test double without a result is accepted", async () => {
-  await locks.using("recording", async (lock) => {
+test("the general form rejects a function that shows neither a write nor an error", async () => {
+  await locks.using("lazy", async (lock) => {
     for (const database of ["postgres", "mysql"]) {
-      const statements = [];
+      for (const result of [undefined, ...QUERIES]) {
+        const fence = lock.fence(database, () => yieldTurn(result));
 
-      await lock.fence(database, async (sql) => {
-        statements.push(sql);
-      });
-
-      assert.match(statements.at(-1), /^INSERT INTO leasehold_fence/);
+        await assert.rejects(fence, { name: "InvalidRequestError", message: /resolve with \[\]/ });
+      }
     }
+    await assert.rejects(
+      lock.fence("mysql", () => yieldTurn(0)),
+      /shows a write/,
+    );
   });
 });
 
-test("the general form warns only if it is not awaited", async () => {
-  const warnings = [];
-  const collect = (warning) => warnings.push(warning.message);
-  process.on("warning", collect);
+test("a function without a result has to report an error only once", async () => {
+  const statements = [];
+
+  await locks.using("proven", async (lock) => {
+    for (const result of [undefined, ...QUERIES]) {
+      await lock.fence("mysql", reporting(statements, result));
+    }
+  });
+
+  assert.equal(statements.filter((sql) => sql.includes("expects_this_error")).length, 1);
+});
+
+test("the general form accepts each way to await it", async () => {
   const execute = async () => [];
 
   await locks.using("awaited", async (lock) => {
     await lock.fence("postgres", execute);
     await Promise.all([lock.fence("mysql", execute)]);
     await (async () => lock.fence("postgres", execute))();
-    await lock.refresh();
-    assert.deepEqual(warnings, []);
 
-    const warned = once(process, "warning");
-    lock.fence("postgres", execute);
-    await warned;
+    const fence = lock.fence("postgres", execute);
+    await Promise.resolve();
+    await assert.doesNotReject(fence);
   });
+});
 
-  process.off("warning", collect);
-  assert.match(warnings.join(), /was not awaited/);
+test("the general form aborts the transaction if it is not awaited", async () => {
+  for (const [database, abort] of [
+    ["postgres", /was_not_awaited/],
+    ["mysql", /^KILL/],
+  ]) {
+    const statements = [];
+
+    await locks.using("unawaited", async (lock) => {
+      const fence = lock.fence(database, reporting(statements, []));
+      // This handler keeps the process alive, and does not count as waiting.
+      await new Promise((resolve) => Promise.prototype.then.call(fence, resolve, resolve));
+
+      await assert.rejects(fence, { name: "InvalidRequestError", message: /was not awaited/ });
+    });
+
+    assert.match(statements.at(-1), abort);
+  }
 });
 
 test("the general form passes on other errors, even with a cycle of causes", async () => {

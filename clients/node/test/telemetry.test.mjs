@@ -146,7 +146,9 @@ test("a grant, a timeout and a loss have the metrics of the manual", async () =>
 test("a flush that the release finds is a loss by the store", async () => {
   const { locks, metrics } = backend();
 
-  const flushed = locks.using("flushed", () => execFileSync("redis-cli", ["-u", server, "flushall"]));
+  const flushed = locks.using("flushed", () =>
+    execFileSync("redis-cli", ["-u", server, "flushall"]),
+  );
 
   await assert.rejects(flushed, { reason: "store" });
   assert.equal((await metrics())['losses_total{cause="store"}'], 1);

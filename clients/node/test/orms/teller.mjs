@@ -87,6 +87,10 @@ async function play({ scenario, names, ttl, order }) {
       return await playAroundFence((execute) =>
         rollingBack(nesting(execute), () => execute("ROLLBACK AND CHAIN")),
       );
+    case "reading":
+      return await underLock(fenceAfterRead);
+    case "unawaited":
+      return await underLock(withdrawWithoutAwait);
     case "concurrent":
       return await underLock(fenceConcurrently);
   }
@@ -115,7 +119,7 @@ function nesting(execute) {
 function rollingBack(execute, rollBack = () => execute("ROLLBACK")) {
   return async (sql) => {
     try {
-      await execute(sql);
+      return await execute(sql);
     } catch (error) {
       await rollBack();
       throw error;
@@ -179,5 +183,31 @@ async function fenceConcurrently(lock) {
   await layer.transaction(async (handle) => {
     await Promise.all([layer.fence(lock, handle), layer.fence(lock, handle)]);
     await layer.withdraw(handle);
+  });
+}
+
+async function withdrawWithoutAwait(lock) {
+  let fence;
+  const transaction = layer.transaction(async (connection) => {
+    // The fence may close the connection.
+    connection.on("error", () => {});
+    fence = lock.fence(database, (sql) => connection.query(sql));
+    // This handler keeps the process alive, and does not count as waiting.
+    Promise.prototype.then.call(fence, undefined, () => {});
+
+    await connection.query("SELECT balance FROM account");
+    await layer.withdraw(connection);
+  });
+
+  await Promise.allSettled([transaction]);
+  await fence;
+}
+
+/** Fixes a MySQL transaction's snapshot before its fence. */
+async function fenceAfterRead(lock) {
+  await layer.transaction(async (connection) => {
+    await connection.query("SELECT balance FROM account");
+    await layer.fence(lock, connection);
+    await layer.withdraw(connection);
   });
 }
