@@ -121,6 +121,9 @@ impl Client {
     ///
     /// # Errors
     /// Same as [`Client::inspect`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it only reads.
     #[doc(hidden)]
     pub async fn has_worker(&self, ticket: ClaimId) -> Result<bool, Error> {
         let state = self.session.driver().inspect(&mutex_name(ticket)?).await?;

@@ -202,6 +202,9 @@ impl DetachedHold {
     ///
     /// # Errors
     /// Same as [`DetachedHold::release`].
+    ///
+    /// # Cancel safety
+    /// The store may still execute the revocation.
     #[doc(hidden)]
     pub async fn revoke(&self) -> Result<Released, Error> {
         self.send_release(ReleaseMode::Revoke).await
