@@ -48,7 +48,7 @@ ON DUPLICATE KEY UPDATE
 
 	// This locks a row without changing it. A new row gets the token before the writer's.
 	mysqlLockRow = `INSERT INTO leasehold_fence (resource, token, claim) VALUES (?, ?, ?)
-ON DUPLICATE KEY UPDATE resource = resource`
+ON DUPLICATE KEY UPDATE token = token`
 
 	// This overflows if the transaction's snapshot, which the inner query reads, lacks the commit of an
 	// earlier holder. The error then quotes "leasehold_old_snapshot". A stale holder passes.

@@ -189,6 +189,7 @@ def read_all(*patterns: str) -> str:
 def test_the_other_languages_use_the_same_statements(sources: str) -> None:
     code = read_all(sources)
     statements = [POSTGRES_FENCE_TABLE, _fence.WRITE, MYSQL_FENCE_TABLE, _fence.MYSQL_GUARDED_WRITE]
+    statements += [_fence.MYSQL_LOCK_ROW, _fence.MYSQL_SNAPSHOT_CHECK]
 
     # The scripts share all but their last line.
     for script in (_fence.REDIS_READ, _fence.REDIS_WRITE):

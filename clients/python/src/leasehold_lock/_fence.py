@@ -61,7 +61,7 @@ VALUES(token),
 # Locks a row without changing it. A new row gets the token before the writer's, so that the write
 # itself changes it.
 MYSQL_LOCK_ROW = """INSERT INTO leasehold_fence (resource, token, claim) VALUES ($1, $2, $3)
-ON DUPLICATE KEY UPDATE resource = resource"""
+ON DUPLICATE KEY UPDATE token = token"""
 
 # Fails if the transaction's snapshot, which the inner query reads, lacks the commit of an earlier
 # holder. The product then overflows, and the error quotes "leasehold_old_snapshot". A stale holder

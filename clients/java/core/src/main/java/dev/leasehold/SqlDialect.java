@@ -57,7 +57,7 @@ enum SqlDialect {
   static final String MYSQL_LOCK_ROW =
       """
       INSERT INTO leasehold_fence (resource, token, claim) VALUES (?, ?, ?)
-      ON DUPLICATE KEY UPDATE resource = resource
+      ON DUPLICATE KEY UPDATE token = token
       """;
 
   /**
