@@ -107,8 +107,15 @@ function generalTransaction(
   // A function's closures share their text, and bound functions differ only in their names.
   const source = `${callback.name} ${callback.toString()}`;
 
+  // An `await` subscribes a few microtasks after the call, so the next turn shows a missing one. The
+  // caller's queries could overtake the fence then, but the abort still precedes their commit.
   let hasWaited = false;
-  setImmediate(() => (hasWaited = true));
+  const abort = new Promise<boolean>((resolve) => {
+    setImmediate(() => {
+      hasWaited = true;
+      resolve(isAwaited() ? false : Promise.allSettled([call(ABORT[database])]).then(() => true));
+    });
+  });
 
   async function execute(sql: string): Promise<unknown> {
     // Prisma batches a transaction's statements of one tick, and silently skips those after a failed
@@ -125,15 +132,9 @@ function generalTransaction(
     }
   }
 
-  // The caller's queries could overtake the fence. This follows the first statement, so it is in
-  // time to stop their commit.
   async function requireAwait(): Promise<void> {
-    // An `await` subscribes a few microtasks after the call.
-    if (!isAwaited()) await nextTurn();
-    if (isAwaited()) return;
-
-    await Promise.allSettled([call(ABORT[database])]);
-    throw new InvalidRequestError(NOT_AWAITED);
+    const mayBeAborted = hasWaited || !isAwaited();
+    if (mayBeAborted && (await abort)) throw new InvalidRequestError(NOT_AWAITED);
   }
 
   // Each function gets its own warning, so that a harmless one hides no harmful one.

@@ -14,7 +14,7 @@ A teller reads one JSON command per line: a `scenario`, the `names` of its locks
   withdraw before and after a fence whose function rolls back after an error, cannot prepare a
   savepoint, or both. In Node's `nesting and restarting`, it also begins a new transaction.
 - `reading`, in Node.js and Go, reads before it fences and withdraws.
-- `unawaited`, in Node.js, reads and withdraws without waiting for its fence.
+- `unawaited`, in Node.js, writes and commits without waiting for its fence.
 - `idle`, in Node.js, is `example`, but reports `idle` after the fence, and waits for a line.
 
 It then reports the `outcome`: `done`, `stale`, `lost`, `invalid` or `failed`. Except in Node.js,

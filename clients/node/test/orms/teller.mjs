@@ -195,8 +195,7 @@ async function withdrawWithoutAwait(lock) {
     // This handler keeps the process alive, and does not count as waiting.
     Promise.prototype.then.call(fence, undefined, () => {});
 
-    await connection.query("SELECT balance FROM account");
-    await layer.withdraw(connection);
+    await connection.query("UPDATE account SET balance = 90");
   });
 
   await Promise.allSettled([transaction]);
