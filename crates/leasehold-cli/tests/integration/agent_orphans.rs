@@ -1,6 +1,7 @@
 //! What happens to a lock whose client dies and leaves processes behind.
 
 use crate::support::{Process, TestDir, out, send_signal, wait_for, wait_for_file};
+use leasehold_testkit::tool::Tool;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -9,11 +10,12 @@ const LONG_TTL_MS: u32 = 600_000;
 
 const LEFTOVER: &str = "sleep 300 3>&- 4<&- & echo $! >leftover";
 
-/// Runs `before`, acquires the lock `a` with the fields `options`, runs `during`, and is killed.
-///
-/// The client has a session of its own, so that the other tests' processes are not in it.
-fn kill_holder(dir: &TestDir, before: &str, options: &str, during: &str) -> Process {
-    let script = format!(
+const BINARY: &str = env!("CARGO_BIN_EXE_leasehold");
+
+/// Returns a script that runs `before`, acquires the lock `a` with the fields `options`, runs
+/// `during`, and is killed.
+fn holder_script(before: &str, options: &str, during: &str) -> String {
+    format!(
         r#"{before}
         sleep 0.05; mkfifo requests responses
         "$0" agent <requests >responses &
@@ -22,13 +24,15 @@ fn kill_holder(dir: &TestDir, before: &str, options: &str, during: &str) -> Proc
         echo '{{"id":2,"do":"acquire","name":"a",{options}}}' >&3; read -r line <&4
         {during}
         sleep 0.3; : >up; kill -KILL $$"#
-    );
-    let binary = env!("CARGO_BIN_EXE_leasehold");
+    )
+}
 
-    let client = dir.start_command(
-        "client",
-        dir.command("setsid", &["sh", "-c", &script, binary]),
-    );
+/// The holder has a session of its own, so that the other tests' processes are not in it.
+fn kill_holder(dir: &TestDir, before: &str, options: &str, during: &str) -> Process {
+    let script = holder_script(before, options, during);
+    let command = dir.command("setsid", &["sh", "-c", &script, BINARY]);
+
+    let client = dir.start_command("client", command);
     wait_for_file(&dir.path("up"));
     client
 }
@@ -100,4 +104,26 @@ fn lock_with_keep_on_exit_stays_until_its_max_hold() {
     });
     let left_ms = holder["lease_left_ms"].as_u64().unwrap();
     assert!((week_ms - 600_000..=week_ms).contains(&left_ms), "{holder}");
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs user namespaces")]
+fn process_1_may_start_other_programs_during_the_hold() {
+    Tool::UserNamespaces.require();
+    let dir = TestDir::new();
+    // The agent needs one poll to see the other program, and the test allows for a stall.
+    let during = "sleep 300 3>&- 4<&- & echo $! >leftover; : >holding; sleep 4";
+    let holder = holder_script("", &with_ttl(LONG_TTL_MS), during);
+    let init = r#"sh -c "$1" "$0" & holder=$!
+        until test -e holding; do sleep 0.05; done
+        sleep 300 & wait $holder
+        "$0" run a --wait 1s -- echo early
+        kill $(cat leftover)
+        "$0" run a --wait 1m -- echo late"#;
+
+    let namespaces = ["--map-root-user", "--pid", "--kill-child", "--mount-proc"];
+    let mut container = dir.command("unshare", &namespaces);
+    let output = container.args(["sh", "-c", init, BINARY, &holder]).output();
+
+    assert_eq!(out(&output.unwrap()), "late\n");
 }

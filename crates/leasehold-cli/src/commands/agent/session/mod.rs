@@ -23,6 +23,7 @@ use super::clients::ClientPool;
 use super::hold::{AgentHold, HoldLoss};
 use super::lines::{Outbox, RequestReader};
 use super::link::{ConnectedClient, StoreLink};
+use super::orphans::Origin;
 use super::presence::Presence;
 use super::requests::{
     AcquireRequest, AgentRequest, CheckRequest, CredentialsRequest, HoldRef, LockRef, ResizeRequest,
@@ -33,7 +34,6 @@ use super::responses::{
 };
 use super::subprocesses::Subprocesses;
 use crate::os::peer::ClientConnection;
-use crate::os::procfs::ProcessEntry;
 use crate::os::{now, spawn_local};
 use crate::output::view::{LockView, millis};
 use crate::store::notices;
@@ -75,8 +75,8 @@ pub struct Session {
     notice_task: Cell<Option<JoinHandle<()>>>,
     /// The task of the pending `credentials` request. A later request replaces it.
     refresh_task: Cell<Option<AbortHandle>>,
-    /// The client's process, if `/proc` shows it.
-    process: Option<ProcessEntry>,
+    /// Set if `/proc` shows the client's process.
+    origin: Option<Origin>,
     /// Set if the client runs under `leasehold entrypoint`.
     subprocesses: Option<Subprocesses>,
     presence: Rc<Presence>,
@@ -110,7 +110,7 @@ impl Session {
         } = client;
         let present = presence.clients.add(1);
         let (outbox, write) = Outbox::new(output);
-        let process = peer.pid.and_then(ProcessEntry::read);
+        let origin = peer.pid.and_then(Origin::of);
         let subprocesses = peer.pid.and_then(Subprocesses::of);
 
         let work = async move {
@@ -121,7 +121,7 @@ impl Session {
                     link,
                     outbox,
                     sender,
-                    process,
+                    origin,
                     subprocesses,
                     Rc::clone(presence),
                 ));
@@ -148,7 +148,7 @@ impl Session {
         link: Rc<StoreLink>,
         outbox: Outbox,
         losses: UnboundedSender<(u64, LossReason)>,
-        process: Option<ProcessEntry>,
+        origin: Option<Origin>,
         subprocesses: Option<Subprocesses>,
         presence: Rc<Presence>,
     ) -> Session {
@@ -162,7 +162,7 @@ impl Session {
             wake: Notify::new(),
             notice_task: Cell::new(None),
             refresh_task: Cell::new(None),
-            process,
+            origin,
             subprocesses,
             presence,
         }

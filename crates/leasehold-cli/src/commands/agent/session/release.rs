@@ -108,9 +108,8 @@ impl Session {
     /// Abandons each hold once the processes that the client started during it have exited, or once
     /// its current lease is over.
     async fn abandon_after_orphans(&self, holds: Vec<AgentHold>) -> Vec<JoinHandle<()>> {
-        let process = self.process.as_ref();
-        let mut orphans =
-            process.and_then(|client| Orphans::of(client, self.subprocesses.as_ref()));
+        let origin = self.origin.as_ref();
+        let mut orphans = origin.and_then(|origin| origin.orphans(self.subprocesses.as_ref()));
         let mut waiting = Vec::from_iter(holds.into_iter().map(|hold| (hold.lease_end(), hold)));
         let mut releases = Vec::new();
 

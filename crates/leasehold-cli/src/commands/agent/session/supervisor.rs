@@ -61,6 +61,8 @@ impl Session {
 
                 if let Some(subprocesses) = &self.subprocesses {
                     subprocesses.observe();
+                } else if let Some(origin) = self.origin.as_ref().filter(|_| !is_idle) {
+                    origin.observe();
                 }
                 next_poll = now + POLL_INTERVAL;
             }
