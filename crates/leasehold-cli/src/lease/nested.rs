@@ -169,11 +169,16 @@ impl OuterRun {
 
 /// True if the run that holds `claim` waits for this process.
 pub fn is_outer_claim(claim: ClaimId) -> bool {
+    let text = claim.to_string();
+    outer_locks().iter().any(|held| held.claim == text) && is_below_run_of(claim)
+}
+
+/// True if a run with this claim would terminate this process, whatever its environment says.
+pub fn is_below_run_of(claim: ClaimId) -> bool {
     let claim = claim.to_string();
-    outer_locks().iter().any(|held| held.claim == claim)
-        && tree::ancestors(own_pid())
-            .into_iter()
-            .any(|pid| tree::is_keeper_of(pid, &claim))
+    tree::ancestors(own_pid())
+        .into_iter()
+        .any(|pid| tree::is_keeper_of(pid, &claim))
 }
 
 /// Returns one claim of each outer run whose command does nothing but wait for this process.

@@ -35,7 +35,7 @@ pub async fn announce(client: &Client, claim: ClaimId) {
 
 /// True if a step runs under `claim`. One that releases its own lock does not count.
 pub async fn is_running(client: &Client, claim: ClaimId) -> bool {
-    !nested::is_outer_claim(claim) && client.has_worker(claim).await.unwrap_or(false)
+    !nested::is_below_run_of(claim) && client.has_worker(claim).await.unwrap_or(false)
 }
 
 /// Notifies the running steps of their loss, and releases the lock once they have stopped.

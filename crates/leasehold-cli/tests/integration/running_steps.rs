@@ -76,8 +76,12 @@ fn step_may_release_its_own_lock() {
     let dir = TestDir::new();
     let claim = acquire(&dir);
     let binary = env!("CARGO_BIN_EXE_leasehold");
+    let url = dir.url();
 
-    let release = [binary, "release", "a", "--claim", &claim];
+    // Like `sudo`, this removes the variables that the step has set.
+    let release = [
+        "env", "-i", binary, "release", "a", "--url", &url, "--claim", &claim,
+    ];
     let output = dir.output(&[&["run", "a", "--claim", &claim, "--"][..], &release].concat());
 
     assert_eq!(out(&output), "released\n", "{}", err(&output));
