@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Any
 
 import pytest
-from sqlalchemy import Engine, ForeignKey, create_engine, func, select
+from sqlalchemy import JSON, DateTime, Engine, ForeignKey, Numeric, create_engine, func, select
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.ext.mutable import MutableDict
 from sqlalchemy.orm import (
     DeclarativeBase,
     Mapped,
     Session,
     column_property,
     mapped_column,
+    query_expression,
     relationship,
     selectinload,
+    with_expression,
 )
+from sqlalchemy.orm.attributes import flag_modified
 
 from leasehold_lock import POSTGRES_FENCE_TABLE, Held, InvalidRequest, Locks
 
@@ -40,6 +46,16 @@ class Account(Base):
     balance: Mapped[int]
     lottery_number: Mapped[int] = column_property(func.random())
     payments: Mapped[list[Payment]] = relationship(cascade="all", lazy="raise")
+    doubled: Mapped[int] = query_expression()
+
+
+class Order(Base):
+    __tablename__ = "orders"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    count: Mapped[int] = mapped_column(default=0)
+    price: Mapped[Any] = mapped_column(Numeric(10, 2), default=19.99)
+    placed: Mapped[datetime] = mapped_column(DateTime, default=datetime.now(UTC))
+    details: Mapped[Any] = mapped_column(MutableDict.as_mutable(JSON), default=dict)
 
 
 @pytest.fixture
@@ -174,6 +190,60 @@ def test_an_entity_stays_readable_without_expire_on_commit(engine: Engine, held:
         session.commit()
 
     assert account.balance == 90
+
+
+@pytest.mark.parametrize("is_outdated", [False, True])
+def test_only_a_real_change_of_a_rounded_value_is_rejected(
+    engine: Engine, held: Held, is_outdated: bool
+) -> None:
+    with Session(engine, expire_on_commit=False) as session:
+        order = Order(details={1: (2, 3)})
+        session.add(order)
+        session.commit()
+        order.count = 5
+
+        if is_outdated:
+            commit(engine, "UPDATE orders SET price = 20")
+            with pytest.raises(InvalidRequest, match="Order was changed"):
+                held.fence(session)
+        else:
+            held.fence(session)
+
+
+def test_the_options_of_a_query_still_apply(engine: Engine, session: Session, held: Held) -> None:
+    doubled = with_expression(Account.doubled, Account.balance * 2)
+    query = select(Account).options(selectinload(Account.payments), doubled)
+    account = session.scalars(query).one()
+    commit(engine, WITHDRAW)
+    commit(engine, "INSERT INTO payment VALUES (2, 7, 10)")
+
+    held.fence(session)
+
+    assert (len(account.payments), account.doubled) == (2, 180)
+
+
+def test_a_current_value_can_still_be_changed_in_place(session: Session, held: Held) -> None:
+    order = Order()
+    session.add(order)
+    session.commit()
+    details = order.details
+
+    held.fence(session)
+    details["paid"] = True
+    flag_modified(order, "count")
+    session.commit()
+
+    assert order.details == {"paid": True}
+
+
+def test_a_current_collection_can_still_be_added_to(session: Session, held: Held) -> None:
+    account = load_with_payments(session)
+    payments = account.payments
+
+    held.fence(session)
+    payments.append(Payment(cents=6))
+
+    assert session.scalars(select(Payment.account_id)).all() == [7, 7]
 
 
 def test_an_async_session_needs_no_lazy_load(engine: Engine, held: Held) -> None:
