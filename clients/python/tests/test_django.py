@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 import unittest
 from collections.abc import Iterator
@@ -155,6 +156,75 @@ def test_an_open_block_or_a_cooldown_is_not_re_entered(locks: Locks, name: str) 
             assert not lock.acquire(blocking=False)
 
         assert not lock.acquire(blocking=False)
+
+
+def test_max_hold_limits_each_block_but_not_the_transaction(locks: Locks, name: str) -> None:
+    with transaction.atomic():
+        with locks.lock(name, max_hold=2.5):
+            withdraw()
+        time.sleep(3)
+
+        with locks.lock(name, max_hold=10) as held:
+            assert 2.5 < held.left <= 10
+        with locks.lock(name) as held:
+            assert held.left > 10
+
+
+def test_a_later_block_sets_its_min_hold(locks: Locks, name: str) -> None:
+    with transaction.atomic():
+        with locks.lock(name):
+            withdraw()
+        with locks.lock(name, min_hold=600):
+            withdraw()
+
+    assert not locks.lock(name).acquire(blocking=False)
+
+
+def test_a_later_block_waits_only_for_the_cooldown(locks: Locks, name: str) -> None:
+    began = time.monotonic()
+
+    with transaction.atomic():
+        for _ in range(2):
+            with locks.lock(name, min_hold=0.3, timeout=10):
+                withdraw()
+
+    assert time.monotonic() - began >= 0.3
+
+
+def test_a_free_permit_is_taken_during_the_cooldown_of_another(locks: Locks, name: str) -> None:
+    with transaction.atomic():
+        for _ in range(2):
+            with locks.semaphore(name, 2, min_hold=60):
+                withdraw()
+
+        assert len(locks.inspect(name).holders) == 2
+
+
+def test_each_kept_permit_is_re_entered(locks: Locks, name: str) -> None:
+    semaphore = locks.semaphore(name, 2, timeout=0)
+
+    with transaction.atomic():
+        for _ in range(3):
+            with semaphore, semaphore:
+                withdraw()
+
+    assert not is_held(locks, name)
+
+
+def test_a_task_cannot_wait_for_the_transaction_around_its_loop(locks: Locks, name: str) -> None:
+    async def enter() -> None:
+        async with locks.lock(name, timeout=10):
+            pass
+
+    with transaction.atomic():
+        asyncio.run(enter())
+        with locks.lock(name):
+            withdraw()
+
+        with pytest.raises(InvalidRequest, match="around this event loop"):
+            asyncio.run(enter())
+
+    asyncio.run(enter())
 
 
 def test_a_kept_lock_cannot_be_taken_as_another_kind(locks: Locks, name: str) -> None:

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import functools
 from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from typing import Any
 
 import pytest
 
-from leasehold_lock import Locks
+from leasehold_lock import Busy, Locks
 
 Function = Callable[..., Any]
 
@@ -91,6 +92,77 @@ def test_another_decorator_may_finish_the_function(locks: Locks, name: str) -> N
         yield locks.lock(name).locked()
 
     assert (job(), rows()) == (True, [True])
+
+
+def run_in_thread(coroutine: Any) -> Any:
+    with ThreadPoolExecutor(1) as executor:
+        return executor.submit(asyncio.run, coroutine).result()
+
+
+def test_another_decorator_may_finish_the_function_in_a_loop(locks: Locks, name: str) -> None:
+    @locks.lock(name)
+    @finished_by(run_in_thread)
+    async def job() -> bool:
+        return locks.lock(name).locked()
+
+    async def main() -> None:
+        assert job() is True
+        async with locks.lock(name):
+            with pytest.raises(Busy, match="would stop that task"):
+                job()
+
+    asyncio.run(main())
+
+
+def test_a_function_may_return_a_coroutine_only_sometimes(locks: Locks, name: str) -> None:
+    dispatch: Function = locks.lock(name)(lambda handler: handler())
+
+    async def main() -> None:
+        assert await dispatch(lambda: asyncio.sleep(0, "async")) == "async"
+        assert dispatch(lambda: "plain") == "plain"
+
+    asyncio.run(main())
+
+
+def test_a_background_task_runs_under_the_lock_without_await(locks: Locks, name: str) -> None:
+    steps = []
+
+    @locks.lock(name, timeout=60)
+    @finished_by(asyncio.ensure_future)
+    async def job() -> None:
+        steps.append("begin")
+        await asyncio.sleep(0.01)
+        steps.append("end")
+
+    async def main() -> None:
+        await asyncio.wait([job(), job()])
+
+    asyncio.run(main())
+
+    assert steps == ["begin", "end"] * 2
+    assert not locks.lock(name).locked()
+
+
+@pytest.mark.parametrize("reentrant", [False, True])
+def test_the_first_call_does_not_block_a_task_that_has_the_lock(
+    locks: Locks, name: str, reentrant: bool
+) -> None:
+    lock = locks.lock(name, reentrant=reentrant, timeout=60)
+
+    @lock
+    @timed
+    async def job() -> str:
+        return "done"
+
+    async def main() -> None:
+        async with lock:
+            call = job()
+            if reentrant:
+                assert await call == "done"
+        if not reentrant:
+            assert await call == "done"
+
+    asyncio.run(main())
 
 
 def test_a_hidden_generator_is_rejected_before_it_runs(locks: Locks, name: str) -> None:

@@ -9,10 +9,14 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
-from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
 from contextlib import AsyncContextDecorator, ContextDecorator, closing
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
+from ._errors import Busy
+from ._flows import names
+from ._held import Held, release
+from ._hold import Hold, holds_of_loop, start_task
 from ._protocol import log
 
 if TYPE_CHECKING:
@@ -21,6 +25,10 @@ if TYPE_CHECKING:
 _GENERATOR = (
     "a generator or a @contextmanager goes on after its call, and would run without the lock: "
     "use `with` inside of it"
+)
+_BLOCKS_LOOP = (
+    "a task of this event loop uses the lock {!r}, and a blocking call would stop that task: "
+    "put the lock directly above `async def`"
 )
 
 
@@ -47,42 +55,108 @@ def _lock_async_function(lock: BaseLock, work: Callable[..., Any]) -> Callable[.
 
 
 def _lock_plain_function(lock: BaseLock, work: Callable[..., Any]) -> Callable[..., Any]:
-    locked_task = _lock_async_function(lock, work)
-    is_async = inspect.iscoroutinefunction(inspect.unwrap(work))
-    wraps_generator = _is_generator_function(inspect.unwrap(work))
-    has_warned = False
+    function = _PlainFunction(lock, work)
 
+    # Unlike a bound method, a function can become a method of the user's class.
     def locked(*args: Any, **kwargs: Any) -> Any:
-        nonlocal is_async, has_warned
+        return function.call(args, kwargs)
 
-        # A blocking acquire would stop the event loop, and with it the task that has the lock.
-        # Outside of a loop, the other decorator may run the coroutine itself.
-        if is_async and asyncio._get_running_loop():
-            return locked_task(*args, **kwargs)
+    return locked
 
-        with lock as held:
-            if not held:
-                return _skip(lock, work)
 
-            result = work(*args, **kwargs)
-            if isinstance(result, Coroutine):
-                is_async = True  # a decorator without `wraps` shows it only now
-                if held._hold.min_hold:
-                    held.set_min_hold(0)  # the cooldown would keep the coroutine out
-                return _await_under_lock(lock, result)
+class _PlainFunction:
+    """A function without `async def`, and what its calls have returned so far."""
 
+    def __init__(self, lock: BaseLock, work: Callable[..., Any]) -> None:
+        self._lock = lock
+        self._work = work
+        self._locked_task = _lock_async_function(lock, work)
+        self._wraps_async = inspect.iscoroutinefunction(inspect.unwrap(work))
+        self._wraps_generator = _is_generator_function(inspect.unwrap(work))
+        self._results: set[Literal["coroutine", "future", "value"]] = set()
+        self._has_warned = False
+
+    def call(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Call it under the lock."""
+        loop = asyncio._get_running_loop()
+        if loop and self._wraps_async and self._results == {"coroutine"}:
+            return self._locked_task(*args, **kwargs)
+
+        can_block = not loop or self._can_block(loop)
+        with self._lock if can_block else self._lock._without_waiting() as held:
+            if held:
+                return self._protect(held, self._work(*args, **kwargs))
+
+        if can_block:
+            return _skip(self._lock, self._work)
+        return self._postpone(args, kwargs)
+
+    def _can_block(self, loop: asyncio.AbstractEventLoop) -> bool:
+        """Return whether a call in an event loop acquires the lock as any plain function does."""
+        if not self._wraps_async and "coroutine" not in self._results:
+            return True
+        if self._results in ({"coroutine"}, {"future"}):
+            return False
+
+        # The caller of a skipped async function awaits the result, so that must not be `None`.
+        if not self._lock._raises_busy:
+            return bool(self._results)
+
+        # Blocking would stop the task that has the lock, or gets it first.
+        own_names = set(names(self._lock._kind))
+        return all(own_names.isdisjoint(names(hold.terms)) for hold in holds_of_loop(loop))
+
+    def _postpone(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Wait for a busy lock without blocking the event loop."""
+        if self._lock._is_reentered_by_task():
+            return self._locked_task(*args, **kwargs)
+        if self._results == {"value"}:
+            error = Busy(_BLOCKS_LOOP.format(self._lock.name))
+            error.name = self._lock.name
+            raise error
+
+        # A task runs even if the caller expects no coroutine, and awaits nothing.
+        task = start_task(self._locked_task(*args, **kwargs))
+        return task if self._results == {"future"} else _as_coroutine(task)
+
+    def _protect(self, held: Held, result: Any) -> Any:
+        """Extend the lock to the work that a call has left undone."""
+        if isinstance(result, Coroutine):
+            self._results.add("coroutine")
+            if held._hold.min_hold:
+                held.set_min_hold(0)  # the cooldown would keep the coroutine out
+            return _await_under_lock(self._lock, result)
+
+        if self._wraps_async and isinstance(result, asyncio.Future):
+            self._results.add("future")
+            _keep_until_done(held._hold, result)
+            return result
+
+        self._results.add("value")
         is_generator = isinstance(result, Generator | AsyncGenerator)
         is_context_manager = isinstance(result, ContextDecorator | AsyncContextDecorator)
-        if wraps_generator and (is_generator or is_context_manager):
+        if self._wraps_generator and (is_generator or is_context_manager):
             raise TypeError(_GENERATOR)
 
         # This is no error, since a function may do its work, and return a generator of the results.
-        if is_generator and not has_warned:
-            has_warned = True
+        if is_generator and not self._has_warned:
+            self._has_warned = True
             log.warning("%r runs without the lock: take the lock inside of it", result)
         return result
 
-    return locked
+
+def _keep_until_done(hold: Hold, future: asyncio.Future[Any]) -> None:
+    def leave(_future: object) -> None:
+        if hold.leave_thread():
+            release(hold)
+
+    hold.enter_thread()
+    hold.loop = future.get_loop()
+    future.add_done_callback(leave)
+
+
+async def _as_coroutine(task: Awaitable[Any]) -> Any:
+    return await task
 
 
 async def _await_under_lock(lock: BaseLock, coroutine: Coroutine[Any, Any, Any]) -> Any:

@@ -5,10 +5,11 @@ Released before the commit, the lock would let the next holder read the old data
 
 from __future__ import annotations
 
+import asyncio
 import re
 import sys
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from ._errors import InvalidRequest
@@ -16,7 +17,8 @@ from ._flows import names
 from ._held import release
 from ._hold import Hold
 from ._pool import Pool
-from ._protocol import Message, now
+from ._protocol import Message
+from ._section import thread_owner
 
 ACQUIRE_TIMEOUT = 30.0
 """How many seconds a transaction that keeps a lock waits for another one without a timeout.
@@ -32,6 +34,13 @@ _OTHER_KIND = (
     "this transaction keeps {!r} until its commit, as another kind of lock or in another set: "
     "take the locks outside of atomic()"
 )
+_KEPT_BY_CALLER = (
+    "the transaction around this event loop keeps {!r} until its commit, so `async with` would "
+    "wait forever: use `with`, or take the lock outside of atomic()"
+)
+
+_open: set[OuterTransaction] = set()
+"""The transactions of all threads. Django hides a thread's connections from its event loop."""
 
 _COMMENT = re.compile(r"/\*.*?\*/|--[^\n]*", re.DOTALL)
 _READ = re.compile(r"[\s(]*(SELECT|SHOW|SET|SAVEPOINT|RELEASE|ROLLBACK)\b", re.IGNORECASE)
@@ -55,6 +64,16 @@ def open_transactions() -> list[OuterTransaction]:
     ]
 
 
+def reject_if_kept(pool: Pool, kind: Message) -> None:
+    """Raise if a task would wait for a transaction that cannot end before its event loop does."""
+    for transaction in _open.copy():
+        if transaction.blocked_thread is not thread_owner():
+            continue
+        for name, hold, _ in transaction.due_holds(pool, kind):
+            if hold.is_live() and hold.is_exclusive():
+                raise InvalidRequest(_KEPT_BY_CALLER.format(name))
+
+
 def _will_end(connection: Any) -> bool:
     """Return whether a transaction is open that Django itself commits or rolls back."""
     if not connection.in_atomic_block or not connection.commit_on_exit:
@@ -71,6 +90,7 @@ def _transaction_of(connection: Any) -> OuterTransaction:
     # Django removes the application's wrappers from the end of this list.
     transaction = OuterTransaction(connection.execute_wrappers)
     connection.execute_wrappers.insert(0, transaction)
+    _open.add(transaction)
     _call_at_end(connection, transaction.end)
     return transaction
 
@@ -98,7 +118,9 @@ class OuterTransaction:
         self._watched: dict[Hold, Message] = {}
         """The kind of each hold that has not written yet."""
         self._kept: list[Hold] = []
-        self._kept_by_name: dict[object, tuple[Hold, Message]] = {}
+        self._kept_by_name: dict[object, dict[Hold, Message]] = {}
+        self.blocked_thread = None if asyncio._get_running_loop() else thread_owner()
+        """The thread in which an event loop can only run inside of this transaction."""
 
     def watch(self, hold: Hold, kind: Message) -> None:
         """Keep a hold until the transaction ends, if it writes before its release."""
@@ -125,30 +147,35 @@ class OuterTransaction:
         # A ticket serves only once, so a resumed lock is not entered again.
         if "ticket" not in kind:
             for name in names(kind):
-                self._kept_by_name[_identify(hold.pool, name)] = hold, kind
+                self._kept_by_name.setdefault(_identify(hold.pool, name), {})[hold] = kind
 
     def delays_release(self) -> bool:
         """Return whether it keeps a lock whose block has ended."""
         return any(hold.is_release_due for hold in self._kept)
 
-    def find_kept(self, pool: Pool, kind: Message) -> Hold | None:
-        """Return the hold of an ended block, which a new block for the same lock must re-enter."""
+    def find_kept(self, pool: Pool, kind: Message, until: float) -> Hold | None:
+        """Return the hold that a new block must re-enter, if its cooldown is over by `until`."""
+        due = [each for each in self.due_holds(pool, kind) if each[1].cooldown_end <= until]
+        usable = [hold for _, hold, other in due if other == kind and not hold.is_downgraded]
+        if due and not usable:
+            raise InvalidRequest(_OTHER_KIND.format(due[0][0]))
+
+        return min(usable, key=lambda hold: hold.cooldown_end, default=None)
+
+    def due_holds(self, pool: Pool, kind: Message) -> Iterator[tuple[str, Hold, Message]]:
+        """Yield the name, the hold and the kind of each ended block that shares a name."""
         if "ticket" in kind:
-            return None
+            return
 
         for name in names(kind):
-            hold, kept_kind = self._kept_by_name.get(_identify(pool, name), (None, None))
-            # `min_hold` keeps this transaction out too.
-            if hold is None or not hold.is_release_due or now() < hold.cooldown_end:
-                continue
-            if kept_kind != kind or hold.is_downgraded:
-                raise InvalidRequest(_OTHER_KIND.format(name))
-            return hold
-        return None
+            for hold, kept_kind in self._kept_by_name.get(_identify(pool, name), {}).items():
+                if hold.is_release_due:
+                    yield name, hold, kept_kind
 
     def end(self) -> None:
         """Perform the releases that have waited for this transaction."""
         self._wrappers.remove(self)
+        _open.discard(self)
         due = [hold for hold in self._kept if hold.leave_transaction()]
 
         try:

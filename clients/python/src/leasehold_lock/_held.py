@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Any, ParamSpec, TypeVar, overload
 
 from . import _handover as handover
@@ -16,7 +18,7 @@ from . import _protocol as protocol
 from ._connection import Call
 from ._coroutines import OptionalCoroutine, mark_as_async
 from ._drivers import Database, Execute
-from ._errors import InvalidRequest, Lost
+from ._errors import InvalidRequest, LockError, Lost
 from ._fence import Fence
 from ._fence_call import fence_connection, fence_with, require_awaited
 from ._hold import Hold
@@ -330,6 +332,10 @@ def release(hold: Hold) -> None:
         # A postponed release cannot reveal a loss, which must still fail the transaction.
         if hold.transactions:
             run(hold.refresh())
+            # `max_hold` limits the block, and must not free the lock before the commit.
+            if hold.max_hold < inf:
+                with suppress(LockError):  # the caller reports a loss
+                    run(hold.set_max_hold(inf))
 
         call = hold.begin_release()
         if call:

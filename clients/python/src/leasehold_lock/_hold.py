@@ -29,11 +29,14 @@ from ._protocol import Message, log, now
 from ._tasks import LoopConnection
 from ._threads import Flow, ThreadConnection
 
+_NO_LIMIT = 365 * 86_400.0
+"""The seconds that stand for no `max_hold`, since a `check` can only move that limit."""
+
 _holds: set[Hold] = set()
 """Keeps every hold alive until its release, so that garbage collection cannot end it (rule 6)."""
 
-_callbacks: set[asyncio.Task[object]] = set()
-"""The running asynchronous callbacks. asyncio itself keeps only weak references to tasks."""
+_tasks: set[asyncio.Task[object]] = set()
+"""The tasks of `start_task`. asyncio itself keeps only weak references to tasks."""
 
 
 class Hold(Lease):
@@ -56,7 +59,7 @@ class Hold(Lease):
     ending: Call | None = None
     """The `release` or `detach` that was sent."""
     threads = 0
-    """How many calls of `to_thread` run."""
+    """How many calls of `to_thread`, and tasks that a decorated function has started, run."""
     transactions = 0
     """How many open transactions of Django have written under it."""
     is_release_due = False
@@ -179,6 +182,11 @@ class Hold(Lease):
                 call.result()
         if not self.remaining():
             yield from self.check(0.0)
+
+    def set_max_hold(self, max_hold: float) -> Flow[None]:
+        """Replace `max_hold`, counted from now."""
+        yield from self.change("check", {"max_hold_ms": round(min(max_hold, _NO_LIMIT) * 1000)})
+        self.reset_max_hold(max_hold, now())
 
     def _send_request(self, verb: str, timeout: float, fields: str = "") -> Call:
         call = Call(self.connection, timeout, self)
@@ -394,7 +402,7 @@ class Hold(Lease):
         connection = self.connection
         if isinstance(connection, LoopConnection) and connection.loop.is_running():
             with suppress(RuntimeError):  # the loop has just been closed
-                connection.loop.call_soon_threadsafe(self._call_back, callback, _start_task)
+                connection.loop.call_soon_threadsafe(self._call_back, callback, start_task)
                 return
 
         work = partial(self._call_back, callback, asyncio.run)
@@ -409,10 +417,21 @@ class Hold(Lease):
             log.exception("the on_lost callback of the lock %r failed", self.name)
 
 
-def _start_task(work: Coroutine[Any, Any, object]) -> None:
+def holds_of_loop(loop: asyncio.AbstractEventLoop) -> list[Hold]:
+    """Return the holds and the waiting acquires that end only if an event loop runs."""
+    return [
+        hold
+        for hold in _holds.copy()
+        if loop in (hold.loop, getattr(hold.connection, "loop", None)) and hasattr(hold, "terms")
+    ]
+
+
+def start_task(work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
+    """Run a coroutine to its end, even if nothing else refers to its task."""
     task = asyncio.create_task(work)
-    _callbacks.add(task)
-    task.add_done_callback(_callbacks.discard)
+    _tasks.add(task)
+    task.add_done_callback(_tasks.discard)
+    return task
 
 
 def _takes_argument(callback: Callable[..., object]) -> bool:

@@ -102,6 +102,7 @@ class BaseLock:
     ) -> Any:
         try:
             pool = self._scope.pool
+            django.reject_if_kept(pool, self._kind)
             if await run_async(self._acquire(section, request, pool.for_task, AsyncHeld)):
                 hold = section.held._hold
                 hold.watch()
@@ -128,12 +129,16 @@ class BaseLock:
         transactions: list[django.OuterTransaction],
     ) -> Flow[bool]:
         """Do what `_acquire` does, inside of Django's `atomic()`."""
-        pool = self._scope.pool
-        kept = (each.find_kept(pool, self._kind) for each in transactions)
+        until = now() + request.get("wait_ms", inf) / 1000
+        kept = (each.find_kept(self._scope.pool, self._kind, until) for each in transactions)
         can_wait_forever = "wait_ms" not in request and "ticket" not in request
 
         if hold := next(filter(None, kept), None):
-            yield from self._reenter(section, hold)
+            # Another permit may be free before the cooldown of the kept one is over.
+            may_be_free = now() < hold.cooldown_end and not hold.is_exclusive()
+            attempt = self._acquire(section, request | {"wait_ms": 0}, connect, Held)
+            if not (may_be_free and (yield from attempt)):
+                yield from self._reenter(section, hold)
         elif can_wait_forever and any(each.delays_release() for each in transactions):
             yield from self._acquire_or_give_up(section, request, connect)
         elif not (yield from self._acquire(section, request, connect, Held)):
@@ -145,12 +150,21 @@ class BaseLock:
 
     def _reenter(self, section: Section, hold: Hold) -> Flow[None]:
         """Give the section a hold that a transaction has kept after an earlier block."""
+        # `min_hold` keeps this transaction out too.
+        if (cooldown := hold.cooldown_end - now()) > 0:
+            yield cooldown
+
         section.hold = hold
         hold.withdraw_release()
         yield from hold.check(0.0)
 
         hold.sections.add(section)
         section.held = Held(hold)
+        if "max_hold_ms" in self._request:
+            yield from hold.set_max_hold(self._request["max_hold_ms"] / 1000)
+        if min_hold := self._terms.get("min_hold"):
+            yield from section.held._set_min_hold(min_hold)
+
         if self._terms.get("reentrant"):
             self._remember(section.owner(), section.held)
         if callback := self._terms.get("on_lost"):
@@ -216,6 +230,13 @@ class BaseLock:
                     return held
                 raise InvalidRequest(f"{name!r} is held already, as another kind of lock: {kind}")
         return None
+
+    def _is_reentered_by_task(self) -> bool:
+        """Return whether an `async with` in the running task would enter without waiting."""
+        return bool(self._terms.get("reentrant") and self._outer(task_owner(), AsyncHeld))
+
+    def _without_waiting(self) -> TryLock:
+        return TryLock(self._scope, self.name, self._kind, {**self._terms, "timeout": 0})
 
     def _remember(self, owner: object, held: Held | AsyncHeld) -> None:
         own = self._scope.reentrant.get(owner, {})
@@ -336,7 +357,7 @@ class Lock(BaseLock):
                 if held:
                     run_the_report()
         """
-        return TryLock(self._scope, self.name, self._kind, {**self._terms, "timeout": 0})
+        return self._without_waiting()
 
     def __call__(self, work: Callable[P, R]) -> Callable[P, R]:
         """Run each call of a function under the lock."""
