@@ -24,6 +24,7 @@ import org.springframework.context.annotation.Lazy;
 import org.springframework.context.annotation.Scope;
 import org.springframework.context.event.EventListener;
 import org.springframework.core.PriorityOrdered;
+import org.springframework.scheduling.annotation.Scheduled;
 
 /** What the start-up check rejects, and what it only warns about. */
 class VerificationTest {
@@ -213,10 +214,18 @@ class VerificationTest {
     }
   }
 
+  static class Timer extends Schema {
+    @Scheduled(cron = "-")
+    void deploy() {
+      migrate();
+    }
+  }
+
   @ParameterizedTest
   @ValueSource(
       classes = {
         PublicCaller.class,
+        Timer.class,
         InheritedCaller.class,
         InLambda.class,
         ExecutedReference.class,
@@ -237,6 +246,17 @@ class VerificationTest {
   static class LockedCaller extends Schema {
     @Locked("other")
     public void deploy() {
+      migrate();
+    }
+  }
+
+  interface Guard {
+    void lock(String name);
+  }
+
+  static class BehindOwnGuard extends Schema {
+    public void deploy(Guard guard) {
+      guard.lock("schema");
       migrate();
     }
   }
@@ -265,6 +285,7 @@ class VerificationTest {
       classes = {
         PackagePrivateCaller.class,
         LockedCaller.class,
+        BehindOwnGuard.class,
         InReturnedLambda.class,
         MethodReference.class,
         AssertingCaller.class

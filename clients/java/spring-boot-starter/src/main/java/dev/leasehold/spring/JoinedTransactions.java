@@ -36,20 +36,21 @@ final class JoinedTransactions {
   /** Is called before the method acquires a lock that this thread does not hold yet. */
   void check(MethodInvocation call, Findings findings) {
     // A test's transaction begins before any lock, and says nothing about the application.
-    if (!TransactionGuard.isActive() || TestTransactions.isCurrent()) {
-      return;
-    }
-
-    if (joins(call) && isRepeatableRead()) {
+    if (joins(call) && !TestTransactions.isCurrent() && isRepeatableRead()) {
       findings.reportMistake(
           call.getMethod(),
           "it joins a transaction that began before its lock, and at REPEATABLE READ it can read a"
               + " snapshot from before the lock, so an update can be lost: put @Locked on the"
-              + " outermost transactional method, or give that one READ_COMMITTED");
+              + " outermost transactional method, with all the names that it needs, or give that one READ_COMMITTED");
     }
   }
 
-  private boolean joins(MethodInvocation call) {
+  /** Returns whether the method will run in a transaction that its caller has begun. */
+  boolean joins(MethodInvocation call) {
+    if (!TransactionGuard.isActive()) {
+      return false;
+    }
+
     Object target = call.getThis();
     Class<?> type = target == null ? null : AopUtils.getTargetClass(target);
     TransactionAttribute declared = attributes.getTransactionAttribute(call.getMethod(), type);

@@ -112,7 +112,7 @@ final class LockedCall {
     // The data of a caller's transaction or JPA session may be older than a new lock.
     if (!method.isFenced && !members.stream().allMatch(LeaseLock::isHeldByCurrentThread)) {
       joined.check(call, findings);
-      RefreshAdvisor.requestRefresh(call);
+      RefreshAdvisor.requestRefresh(call, joined.joins(call));
     }
     if (method.isFenced && !missing.isEmpty()) {
       TestTransactions.noteCaller(call);

@@ -25,6 +25,8 @@ final class RefreshAdvisor extends StaticMethodMatcherPointcutAdvisor {
           "org.springframework.orm.jpa.support.OpenEntityManagerInViewInterceptor",
           "org.springframework.orm.jpa.support.OpenEntityManagerInViewFilter");
 
+  private record Request(boolean isJoined) {}
+
   private final LockedAdvisor lock;
 
   RefreshAdvisor(LockedAdvisor lock) {
@@ -44,10 +46,14 @@ final class RefreshAdvisor extends StaticMethodMatcherPointcutAdvisor {
         .anyMatch(type -> beans.getBeanNamesForType(type, true, false).length > 0);
   }
 
-  /** Marks a call that acquires a lock. One that only re-enters its locks needs no refresh. */
-  static void requestRefresh(MethodInvocation call) {
+  /**
+   * Marks a call that acquires a lock. One that only re-enters its locks needs no refresh.
+   *
+   * @param isJoined whether it joins its caller's transaction
+   */
+  static void requestRefresh(MethodInvocation call, boolean isJoined) {
     if (call instanceof ProxyMethodInvocation invocation) {
-      invocation.setUserAttribute(ATTRIBUTE, true);
+      invocation.setUserAttribute(ATTRIBUTE, new Request(isJoined));
     }
   }
 
@@ -58,7 +64,7 @@ final class RefreshAdvisor extends StaticMethodMatcherPointcutAdvisor {
 
   private @Nullable Object invoke(MethodInvocation call) throws Throwable {
     // The entities that a test has set up say nothing about the application.
-    if (!isRequested(call) || TestTransactions.isCurrent()) {
+    if (!(requestOf(call) instanceof Request request) || TestTransactions.isCurrent()) {
       return call.proceed();
     }
 
@@ -67,7 +73,7 @@ final class RefreshAdvisor extends StaticMethodMatcherPointcutAdvisor {
             .map(JpaSession::ofResource)
             .toList();
     List<JpaSession> filled = sessions.stream().filter(JpaSession::hasEntities).toList();
-    if (!filled.isEmpty() && !lock.watchesJpa()) {
+    if (!filled.isEmpty() && (request.isJoined() || !lock.watchesJpa())) {
       adviseOfEntities(call.getMethod());
       return call.proceed();
     }
@@ -81,14 +87,17 @@ final class RefreshAdvisor extends StaticMethodMatcherPointcutAdvisor {
     }
   }
 
-  private static boolean isRequested(MethodInvocation call) {
+  private static @Nullable Object requestOf(MethodInvocation call) {
     return call instanceof ProxyMethodInvocation invocation
-        && invocation.getUserAttribute(ATTRIBUTE) != null;
+        ? invocation.getUserAttribute(ATTRIBUTE)
+        : null;
   }
 
   /**
-   * Without a history, a refresh would mistake a filtered query for another writer's change. Many
-   * methods never use those entities, so this must not fail even with {@code verify=fail}.
+   * A refresh lasts until the transaction ends, so it would change the filtered collections of a
+   * caller whose transaction the method joins. And without a history, it would mistake a filtered
+   * query for another writer's change. Many methods never use those entities, so this must not fail
+   * even with {@code verify=fail}.
    */
   private void adviseOfEntities(Method method) {
     lock.findings()

@@ -50,6 +50,10 @@ final class SelfCalls extends ClassVisitor {
           "java/util/concurrent/locks/Lock",
           "org/springframework/integration/support/locks/");
 
+  /** The usual names of the methods with which an application wraps those types. */
+  private static final Set<String> LOCK_METHODS =
+      Set.of("lock", "tryLock", "acquire", "tryAcquire");
+
   /**
    * The prefixes of the types that run a function without taking a lock for it. The application's
    * own types may take one.
@@ -124,6 +128,10 @@ final class SelfCalls extends ClassVisitor {
     return method.getName().equals(name) && Type.getMethodDescriptor(method).equals(descriptor);
   }
 
+  private static boolean isLibrary(String type) {
+    return LIBRARIES.stream().anyMatch(type::startsWith);
+  }
+
   private static boolean isPrivate(Method method) {
     return Modifier.isPrivate(method.getModifiers());
   }
@@ -143,10 +151,11 @@ final class SelfCalls extends ClassVisitor {
         && search(beanClass, method, visited).stream().anyMatch(Caller::lacksLock);
   }
 
-  /** Covers {@code EventListener}, and the annotations for Kafka, RabbitMQ and JMS. */
+  /** Covers {@code EventListener}, the annotations for Kafka, RabbitMQ and JMS, and a timer's. */
   private static boolean isListener(Method method) {
     return LockedMethod.annotations(method).stream()
-        .anyMatch(annotation -> annotation.getType().getSimpleName().endsWith("Listener"));
+        .map(annotation -> annotation.getType().getSimpleName())
+        .anyMatch(name -> name.endsWith("Listener") || name.equals("Scheduled"));
   }
 
   private final class Body extends MethodVisitor {
@@ -177,7 +186,7 @@ final class SelfCalls extends ClassVisitor {
       valueTypes.add(Type.getReturnType(descriptor).getDescriptor());
 
       if (Arrays.asList(Type.getArgumentTypes(descriptor)).contains(pendingFunction)) {
-        passesCalleeToLibrary |= LIBRARIES.stream().anyMatch(type::startsWith);
+        passesCalleeToLibrary |= isLibrary(type);
         pendingFunction = null;
       }
 
@@ -187,6 +196,7 @@ final class SelfCalls extends ClassVisitor {
         // A call of the same method on another type may go through the bean's own proxy, injected
         // as one of its interfaces, and so take the lock.
         mayTakeLock |= isCallee || LOCK_APIS.stream().anyMatch(type::startsWith);
+        mayTakeLock |= LOCK_METHODS.contains(name) && !isLibrary(type);
       }
     }
 

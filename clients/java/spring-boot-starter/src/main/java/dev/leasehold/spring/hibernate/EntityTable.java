@@ -57,17 +57,22 @@ final class EntityTable {
    * plain JDBC, since Hibernate would not commit after one of its own statements has failed.
    */
   private static boolean succeeds(Connection connection, String query) throws SQLException {
-    Savepoint savepoint = connection.setSavepoint();
+    // A method without a transaction has nothing to abort, and can have no savepoint.
+    Savepoint savepoint = connection.getAutoCommit() ? null : connection.setSavepoint();
 
     try (Statement statement = connection.createStatement()) {
       statement.execute(query);
-      connection.releaseSavepoint(savepoint);
+      if (savepoint != null) {
+        connection.releaseSavepoint(savepoint);
+      }
       return true;
     } catch (SQLException e) {
       if (!String.valueOf(e.getSQLState()).startsWith(ACCESS_RULE_VIOLATION)) {
         throw e;
       }
-      connection.rollback(savepoint);
+      if (savepoint != null) {
+        connection.rollback(savepoint);
+      }
       return false;
     }
   }
