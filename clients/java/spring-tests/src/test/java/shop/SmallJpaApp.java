@@ -9,8 +9,9 @@ import java.util.Map;
 import java.util.Set;
 import javax.sql.DataSource;
 import org.hibernate.resource.jdbc.spi.StatementInspector;
+import org.springframework.beans.factory.annotation.Value;
 import org.springframework.context.annotation.Bean;
-import org.springframework.jdbc.datasource.SimpleDriverDataSource;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.mock.web.MockHttpServletRequest;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
@@ -50,8 +51,8 @@ class SmallJpaApp {
   }
 
   @Bean
-  DataSource dataSource() throws Exception {
-    return new SimpleDriverDataSource(new org.h2.Driver(), Database.H2.create());
+  DataSource dataSource(@Value("${database:H2}") Database database) throws Exception {
+    return new DriverManagerDataSource(database.create());
   }
 
   @Bean

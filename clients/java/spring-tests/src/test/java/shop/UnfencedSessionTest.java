@@ -10,6 +10,7 @@ import java.util.List;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInstance;
 import org.springframework.dao.OptimisticLockingFailureException;
@@ -63,6 +64,31 @@ class UnfencedSessionTest {
         });
 
     assertThat(shelf().stock).isEqualTo(98);
+  }
+
+  /**
+   * The first refresh checks for each table. Unlike H2, MariaDB has no savepoint in auto-commit.
+   */
+  @Test
+  @Tag("servers")
+  void theFirstRefreshNeedsNoTransaction() {
+    try (App fresh = SmallJpaApp.start(Scopes.class, "database=MARIADB")) {
+      JdbcTemplate database = new JdbcTemplate(fresh.bean(DataSource.class));
+      EntityManagerFactory factory = fresh.bean(EntityManagerFactory.class);
+      EntityManager session = SharedEntityManagerCreator.createSharedEntityManager(factory);
+      database.execute("insert into shelf (id, stock) values (0, 100)");
+
+      withOpenInView(
+          fresh,
+          () -> {
+            Shelf shelf = session.find(Shelf.class, 0L);
+            database.execute("update shelf set stock = 99");
+
+            fresh.bean(Scopes.class).lockedWithoutTransaction(() -> {});
+
+            assertThat(shelf.stock).isEqualTo(99);
+          });
+    }
   }
 
   @Test
