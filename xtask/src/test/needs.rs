@@ -52,7 +52,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         | "demo" | "run" => &[&[Redis]],
         "common_mistakes" | "host_limits" => &[&[Redis, UserNamespaces]],
         "entrypoint" => &[&[UserNamespaces, Python]],
-        "time_namespaces" => &[&[UserNamespaces]],
+        "agent_orphans" | "time_namespaces" => &[&[UserNamespaces]],
         "redis" => &[&[Redis, Lua]],
         "page" => &[&[Redis, Chromium, Nginx]],
 
