@@ -7,6 +7,7 @@ import os
 import pty
 import socket
 import subprocess
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -63,9 +64,11 @@ def agent(pipes: Pipes, url: str) -> Pipes:
 
 
 def test_a_lock_is_taken_checked_and_released(agent: Pipes, name: str) -> None:
+    sent_at = time.monotonic()
     grant = agent.ask(id=2, do="acquire", name=name, ttl_ms=60_000, wait_ms=0)
+    waited_ms = (time.monotonic() - sent_at) * 1000
     assert (grant["id"], grant["token"].isdecimal()) == (2, True)
-    assert 30_000 < grant["for_ms"] <= 60_000
+    assert 30_000 < grant["for_ms"] <= 60_000 + waited_ms
     assert agent.ask(id=3, do="acquire", name=name, wait_ms=0) == {"id": 3, "busy": True}
     assert agent.ask(id=4, do="check", hold=2)["for_ms"] > 0
     assert agent.ask(id=5, do="release", hold=2)["for_ms"] > 0

@@ -182,6 +182,8 @@ fn waiter_joins_queue_once_network_is_fast_again() {
 #[test]
 fn excused_share_counts_only_the_fault_and_its_recovery() {
     let mut scenario = Scenario::new(StoreKind::Redis, MS);
+    // The pause of a new server would be excused too.
+    scenario.has_recovery = false;
     scenario.add_host(Host::default(), [mutex(0, 101)]);
     scenario.add_host(Host::default(), [mutex(1, 0)]);
     assert!(run_checked(&scenario).waiting.excused_percent() < 0.001);

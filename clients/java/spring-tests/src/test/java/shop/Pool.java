@@ -48,7 +48,7 @@ class Pool {
     MethodBeforeAdvice count =
         (method, arguments, target) -> {
           String sql = Arrays.toString(arguments);
-          boolean onlyLocksRow = sql.contains("resource = resource");
+          boolean onlyLocksRow = sql.contains("UPDATE token = token");
           if (sql.contains("INTO leasehold_fence") && !onlyLocksRow) {
             fenceStatements.incrementAndGet();
           }

@@ -10,8 +10,9 @@ import java.util.Set;
 import javax.sql.DataSource;
 import org.hibernate.resource.jdbc.spi.StatementInspector;
 import org.springframework.beans.factory.annotation.Value;
+import org.springframework.boot.jdbc.DataSourceBuilder;
 import org.springframework.context.annotation.Bean;
-import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.jdbc.datasource.SimpleDriverDataSource;
 import org.springframework.mock.web.MockHttpServletRequest;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
@@ -52,7 +53,11 @@ class SmallJpaApp {
 
   @Bean
   DataSource dataSource(@Value("${database:H2}") Database database) throws Exception {
-    return new DriverManagerDataSource(database.create());
+    // The builder loads the driver, which DriverManager does not for a second class loader.
+    return DataSourceBuilder.create()
+        .type(SimpleDriverDataSource.class)
+        .url(database.create())
+        .build();
   }
 
   @Bean
