@@ -77,6 +77,14 @@ groups:
         annotations:
           summary: "The store that {{ $labels.instance }} monitors is unreachable"
           description: "See docs/operations/on-call.md, 'Store outages'."
+      - alert: LeaseholdReplicaStall
+        expr: leasehold_store_replica_stalls > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Redis grants no locks, because a replica does not respond"
+          description: "Holders keep their locks. The dashboard names the primary. See docs/stores/redis.md, 'Wait for replicas'."
       - alert: LeaseholdServeDown
         expr: absent(leasehold_store_up)
         for: 5m

@@ -49,9 +49,9 @@ MODES = ["mutex", "permit", "read", "write"]
 LONG_LEASE = Terms(ttl=60, on_lost=lambda: None)
 
 PROTECTIONS = {
-    "recovery": "",
-    "replicas": "?replicas=auto&recovery=off",
-    "none": "?recovery=off",
+    "recovery": "?replicas=0",
+    "replicas": "?recovery=off",
+    "none": "?replicas=0&recovery=off",
 }
 """For each protection against a loss of data on Redis, the URL options that leave only that one."""
 
@@ -224,13 +224,68 @@ def crash_with_lag(stage: Stage, protection: str) -> None:
     check_after_loss(stage.client(query), early + late, is_control=protection == "none")
 
 
-def planned_failover(stage: Stage, mode: str) -> None:
+def isolated_primary(stage: Stage, outcome: str) -> None:
+    """Check that a primary which is cut off together with this client grants no lock."""
+    store, network = stage.store, stage.network
+    assert isinstance(store, Redis)
+    locks = stage.client("?replicas=0" if outcome == "control" else "")
+    acquire(locks.lock("{b}warm-up")).release()
+    assert store.query("s1", "WAIT 0 0"), "the primary has no replica"
+
+    old_side = ["s1", OBSERVER]
+    network.drop(between(old_side, network.others(old_side)))
+    # The primary then lists no replica, as after its repl-timeout.
+    store.query("s1", "CLIENT KILL TYPE replica")
+
+    granted, end = [], now() + 10
+    for number, mode in enumerate(itertools.cycle(MODES)):
+        if held := try_acquire(make_lock(locks, f"{{b}}job-{number}", mode, LONG_LEASE)):
+            granted.append(held.name)
+        if now() > end:
+            break
+        time.sleep(0.2)
+    if outcome != "control":
+        assert not granted, f"granted without a replica: {granted}"
+
+    stage.run_on_c1(f"assert locks.lock({[*granted, '{b}job-0'][0]!r}).acquire(timeout=60)\nmark('held')")
+    wait_for("c1 to take the lock", Path("/run/held").exists)
+    assert granted or outcome != "control", "the control found no second holder"
+
+
+def reservation_with_lag(stage: Stage, outcome: str) -> None:
+    """Check that a lock without a process survives a crash right after its grant."""
+    store, network = stage.store, stage.network
+    assert isinstance(store, Redis)
+    url = store.url() + ("?replicas=0" if outcome == "control" else "")
+    acquire(stage.client().lock("{b}warm-up")).release()
+    links = between(["s1"], store.peers("s1"))
+    command = ["acquire", "{b}order", "--url", url, "--ttl", "5m", "--wait", "30s"]
+
+    # The replicas lag for a second, unless the reservation is made before that.
+    network.drop(links)
+    with ThreadPoolExecutor(1) as pool:
+        reservation = pool.submit(sh, os.environ["LEASEHOLD_PROGRAM"], *command)
+        time.sleep(1)
+        if not reservation.done():
+            network.heal()
+        reservation.result()
+    network.drop(links)
+    network.kill("s1")
+    store.fail_over("s1", durable=False)
+
+    rival = stage.client()
+    acquire(rival.lock("{b}new"))
+    is_lost = try_acquire(rival.lock("{b}order")) is not None
+    assert is_lost == (outcome == "control"), f"the reservation is lost: {is_lost}"
+
+
+def planned_failover(stage: Stage, mode: str, protection: str) -> None:
     """Check that the new primary has every lock that was granted around `SENTINEL FAILOVER`."""
     store = stage.store
     assert isinstance(store, Sentinel)
     names = [f"job-{number}" for number in range(40)]
     # A recovery would restore the locks that the old primary has granted.
-    first, second = stage.client(PROTECTIONS["none"]), stage.client(PROTECTIONS["none"])
+    first, second = stage.client(PROTECTIONS[protection]), stage.client(PROTECTIONS[protection])
     (old_primary,) = store.primaries()
     acquire(first.lock("warm-up")).release()
 
@@ -368,6 +423,8 @@ SCENARIOS: dict[str, Callable[..., None]] = {
         durable_failover,
         empty_restart,
         crash_with_lag,
+        isolated_primary,
+        reservation_with_lag,
         planned_failover,
         abandoned_sessions,
         late_acquire,

@@ -104,8 +104,8 @@ def test_an_async_client_names_the_store() -> None:
     urls = {
         "rediss://h:6379/0?prefix=": clients.Redis(host="h", ssl=True),
         "redis+unix:///r.sock?db=0&prefix=": clients.Redis(unix_socket_path="/r.sock"),
-        "rediss+cluster://h:1/?prefix=": clients.RedisCluster("h", 1, ssl=True),
-        "redis+sentinel://h:1/main/0?prefix=": clients.Sentinel([("h", 1)]).master_for("main"),
+        "rediss+cluster://h:1/?prefix=&replicas=0": clients.RedisCluster("h", 1, ssl=True),
+        "redis+sentinel://h:1/main/0?prefix=&replicas=0": clients.Sentinel([("h", 1)]).master_for("main"),
     }
 
     assert list(map(url_of, urls.values())) == list(urls)

@@ -381,11 +381,11 @@ def test_the_client_of_redis_py_names_the_store() -> None:
     assert files == "rediss://h:6379/0?prefix=&cert=/c.pem&key=/k.pem"
     assert url(unix_socket_path="/run/r.sock") == "redis+unix:///run/r.sock?db=0&prefix="
     sentinel = redis.Sentinel([("a", 1), ("b", 2)]).master_for("main", db=3)
-    assert url_of(sentinel) == "redis+sentinel://a:1,b:2/main/3?prefix="
+    assert url_of(sentinel) == "redis+sentinel://a:1,b:2/main/3?prefix=&replicas=0"
     login = {"username": "u", "password": "a/b"}
     sentinel = redis.Sentinel([("::1", 1)], sentinel_kwargs=login).master_for("main")
     names = "sentinel_user=u&sentinel_password=a%2Fb"
-    assert url_of(sentinel) == f"redis+sentinel://[::1]:1/main/0?prefix=&{names}"
+    assert url_of(sentinel) == f"redis+sentinel://[::1]:1/main/0?prefix=&replicas=0&{names}"
 
 
 DIFFERENT = {

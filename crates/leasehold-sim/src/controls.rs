@@ -321,6 +321,10 @@ impl Engine for BuggyEngine {
         self.engine.send(request)
     }
 
+    fn confirmation(&self, resource: &ResourceName) -> Confirmation {
+        self.engine.confirmation(resource)
+    }
+
     fn shard_of(&self, resource: &ResourceName) -> u64 {
         if self.bug == Control::NoWindow {
             return lock_index(resource.as_str()) as u64;

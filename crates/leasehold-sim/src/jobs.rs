@@ -201,8 +201,9 @@ async fn send_intervention(client: &Client, intervention: Intervention) {
 async fn connect(scenario: &Scenario, host: usize) -> Client {
     let has_bug = |bug| scenario.control == Some(bug);
     let mut options = Vec::new();
-    if scenario.confirms_grants() && !has_bug(Control::IgnoredDurability) {
-        options.push("replicas=auto");
+    let should_wait = scenario.confirms_grants() && !has_bug(Control::IgnoredDurability);
+    if scenario.store.has_replicas() && !should_wait {
+        options.push("replicas=0");
     }
     let can_recover = scenario.store.is_redis() && scenario.store != StoreKind::Redlock;
     if can_recover && (!scenario.has_recovery || has_bug(Control::NoRecovery)) {

@@ -28,7 +28,17 @@ CASES = [
         for store in ("sentinel", "cluster")
         for protection in PROTECTIONS
     ),
-    *(f"planned_failover sentinel {mode}" for mode in ("mutex", "write")),
+    *(
+        f"{scenario} {store} {outcome}"
+        for scenario in ("isolated_primary", "reservation_with_lag")
+        for store in ("sentinel", "cluster")
+        for outcome in ("safe", "control")
+    ),
+    *(
+        f"planned_failover sentinel {mode} {protection}"
+        for mode in ("mutex", "write")
+        for protection in ("replicas", "none")
+    ),
     *(f"cluster_failover cluster {failure}" for failure in ("killed", "unreachable")),
     *(f"outage_after_wait {store}" for store in STORES),
     *(

@@ -522,7 +522,9 @@ fn wait_reason(request: &LockRequest, store: &Store, lock: &Inspection) -> Strin
         .iter()
         .all(|holder| holder.client_info().is_some_and(is_own));
 
-    let has_url_replicas = store.url().waits_for_replicas();
+    // Sentinel and Cluster also wait without the option.
+    let is_unconfirmed = store.url().scheme().is_redis() && !lock.holders.is_empty();
+    let has_url_replicas = store.url().waits_for_replicas() || is_unconfirmed;
     let too_few_replicas = "too few replicas have confirmed it";
 
     match request.lock.durability() {

@@ -3,7 +3,8 @@
 use crate::support::metrics::ServeProcess;
 use crate::support::server::Server;
 use crate::support::{Process, TestDir, code, err, wait_for};
-use std::io::{Read, Write};
+use leasehold_testkit::redis::RedisServer;
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -581,4 +582,39 @@ fn keep_alive_connection_serves_repeated_requests() {
         );
         std::thread::sleep(Duration::from_secs(5));
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+fn replica_that_stops_grants_is_reported() {
+    let primary = RedisServer::start_with(&["--repl-diskless-sync-delay", "0"]);
+    let replica =
+        RedisServer::start_with(&["--replicaof", "127.0.0.1", &primary.port().to_string()]);
+    wait_for("the replica", || {
+        let info: String = primary.query(&["INFO", "replication"]);
+        info.contains("state=online").then_some(())
+    });
+    let env = TestEnv {
+        dir: TestDir::new(),
+        url: format!("{}?replicas=auto", primary.plain_url()),
+    };
+    let serve = env.serve(&[]);
+    let has_stalls = |count| serve.metrics().get("leasehold_store_replica_stalls") == count;
+
+    replica.freeze();
+    wait_for("the stall", || has_stalls(1.0).then_some(()));
+    let mut events = TcpStream::connect(serve.address).unwrap();
+    events.set_read_timeout(Some(MAX_DELAY)).unwrap();
+    write!(
+        events,
+        "GET /events HTTP/1.1\r\nHost: {}\r\n\r\n",
+        serve.address
+    )
+    .unwrap();
+    let mut lines = BufReader::new(events).lines().map(Result::unwrap);
+    let state = lines.find(|line| line.starts_with("data:")).unwrap();
+    assert!(state.contains("replica_stall"), "{state}");
+
+    replica.thaw();
+    wait_for("its end", || has_stalls(0.0).then_some(()));
 }

@@ -119,6 +119,8 @@ pub enum Input<E> {
     AskAgain,
     /// The caller no longer wants the lock.
     Cancel,
+    /// The request in flight now waits for the replicas or the disk.
+    Confirming,
     /// Lets the hold outlive its client: one last renewal marks it as detached in the store.
     Detach,
     /// The store pushed a grant.
@@ -163,6 +165,8 @@ pub struct Request {
     pub confirmation: Confirmation,
     /// When the request times out.
     pub io_deadline: Instant,
+    /// Replaces `io_deadline` after [`Input::Confirming`].
+    pub extended_deadline: Option<Instant>,
 }
 
 /// An operation on the store.
@@ -351,6 +355,10 @@ impl<E: RequestError> Holder<E> {
         self.awaits_every_reply = true;
     }
 
+    pub(crate) fn set_confirmation(&mut self, confirmation: Confirmation) {
+        self.params.confirmation = confirmation;
+    }
+
     pub(crate) fn set_grid(&mut self, grid: HeartbeatGrid) {
         self.grid = Some(grid);
     }
@@ -449,6 +457,7 @@ impl<E: RequestError> Holder<E> {
         match input {
             Input::AskAgain => self.retry_pending(now),
             Input::Cancel => self.cancel(now),
+            Input::Confirming => self.extend_calls(),
             Input::Detach => self.detach(now),
             Input::Granted(grant) => self.on_pushed_grant(now, grant),
             Input::HandOn => self.hand_off(now),
@@ -648,6 +657,9 @@ impl<E: RequestError> Holder<E> {
             no,
             sent_at: now,
             io_deadline: now + self.request_timeout(verb),
+            extended_deadline: self
+                .may_await_lag(verb)
+                .then(|| now + self.params.policy.ttl / 2),
             detached,
             tokens,
             is_confirmed,
@@ -676,6 +688,7 @@ impl<E: RequestError> Holder<E> {
             verb,
             confirmation,
             io_deadline: call.io_deadline,
+            extended_deadline: call.extended_deadline,
         }
     }
 
@@ -687,8 +700,30 @@ impl<E: RequestError> Holder<E> {
 
         match verb {
             Verb::Claim(_) => true,
-            Verb::Renew { detached, .. } => detached || !self.is_in_use() || self.is_restored(),
+            Verb::Renew { detached, .. } => {
+                detached || !self.is_in_use() || self.should_confirm_restore()
+            }
             Verb::Release { .. } => false,
+        }
+    }
+
+    /// True if the request may wait for a lagging replica, as long as that leaves half of the lease.
+    /// That of a running task may not, since it would delay the next renewal.
+    fn may_await_lag(&self, verb: Verb) -> bool {
+        self.params.confirms_only_grants()
+            && match verb {
+                Verb::Claim(options) => options.wait,
+                Verb::Renew { detached, .. } => detached || !self.is_in_use(),
+                Verb::Release { .. } => false,
+            }
+    }
+
+    fn extend_calls(&mut self) {
+        for call in [&mut self.calls.claim, &mut self.calls.renew]
+            .into_iter()
+            .flatten()
+        {
+            call.io_deadline = call.extended_deadline.unwrap_or(call.io_deadline);
         }
     }
 

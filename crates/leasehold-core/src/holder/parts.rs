@@ -14,6 +14,8 @@ pub(super) struct Call {
     pub(super) sent_at: Instant,
     /// When the request times out.
     pub(super) io_deadline: Instant,
+    /// When it times out if it waits for a replica.
+    pub(super) extended_deadline: Option<Instant>,
     /// True for the renewal that marks the hold as detached.
     pub(super) detached: bool,
     /// How many tokens the renewal requested.

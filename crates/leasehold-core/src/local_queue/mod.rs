@@ -157,6 +157,14 @@ impl<T, E: RequestError> LocalQueue<T, E> {
         self.awaits_every_reply = true;
     }
 
+    /// Changes what the next grants and hand-offs wait for, also those of the current claims.
+    pub fn set_confirmation(&mut self, confirmation: Confirmation) {
+        self.options.confirmation = confirmation;
+        for holder in &mut self.claims {
+            holder.set_confirmation(confirmation);
+        }
+    }
+
     /// Adds a task, which waits until `deadline` at most.
     pub fn join(&mut self, now: Instant, task: T, deadline: Instant) -> Ticket {
         let is_first = self.waiters.is_empty();

@@ -86,6 +86,16 @@ impl Deployment {
         }
     }
 
+    /// The part of `CLUSTER NODES` that shows a node's replicas. A former primary keeps its own.
+    pub(super) fn cluster_nodes(&self, id: ServerId) -> Resp {
+        let own = id.host();
+        let mut text = format!("{own} - myself,master - 0 0 1 connected 0\n");
+        for replica in self.replicas_of(id.shard) {
+            text += &format!("{} - slave {own} 0 0 1 connected\n", replica.host());
+        }
+        bulk(text)
+    }
+
     /// The reply to `CLUSTER SLOTS`. A former primary still reports itself.
     pub(super) fn slot_ranges(&self, id: ServerId, slots: &Slots) -> Resp {
         // A range starts at each shard's first slot, and on both sides of a slot that has moved.
@@ -102,12 +112,12 @@ impl Deployment {
             let shard = slots.owner(bounds[0]);
             let is_self = id.shard == shard && self.server(id).accepts_writes;
             let host = if is_self { id } else { self.primary(shard) }.host();
-            let node = Resp::List(vec![bulk(&host), Resp::Int(6379), bulk(&host)]);
-            Resp::List(vec![
-                Resp::Int(bounds[0] as i64),
-                Resp::Int(bounds[1] as i64 - 1),
-                node,
-            ])
+            let hosts = std::iter::once(host).chain(self.replicas_of(shard).map(ServerId::host));
+            let nodes =
+                hosts.map(|host| Resp::List(vec![bulk(&host), Resp::Int(6379), bulk(&host)]));
+
+            let range = [Resp::Int(bounds[0] as i64), Resp::Int(bounds[1] as i64 - 1)];
+            Resp::List(range.into_iter().chain(nodes).collect())
         };
         Resp::List(starts.windows(2).map(range).collect())
     }

@@ -43,7 +43,7 @@ impl Deployment {
                 };
                 Resp::List(vec![bulk(primary.host()), bulk(6379)])
             }
-            (["SENTINEL", "REPLICAS", _], None) => self.list_selected_replica(session),
+            (["SENTINEL", "REPLICAS", _], None) => self.list_replicas(session),
             (_, None) => error(format_args!("ERR unknown command '{}'", parts[0])),
             (["SCRIPT", "LOAD", source], Some(id)) => bulk(self.load_script(id, source)),
             (_, Some(id)) => self.execute_info(id, &parts).unwrap_or_else(|| {
@@ -61,17 +61,35 @@ impl Deployment {
         }
     }
 
-    /// Only the sentinel that leads the failover knows its choice.
-    fn list_selected_replica(&self, session: u64) -> Resp {
-        let mut replicas = Vec::new();
-        if let Some(replica) = self.selected_replica
-            && self.sessions[&session].sentinel == Some(LEADING_SENTINEL)
-        {
-            let host = replica.host();
-            let fields = format!("ip {host} port 6379 flags slave,promoted last-ok-ping-reply 0");
-            replicas.push(Resp::List(fields.split(' ').map(bulk).collect()));
-        }
-        Resp::List(replicas)
+    /// Lists the running replicas. Only the sentinel that leads a failover knows its choice.
+    fn list_replicas(&self, session: u64) -> Resp {
+        let is_leader = self.sessions[&session].sentinel == Some(LEADING_SENTINEL);
+        let selected = self.selected_replica.filter(|_| is_leader);
+        let others = self.replicas_of(0).filter(|id| Some(*id) != selected);
+
+        let entry = |id: ServerId, flags: &str| {
+            let host = id.host();
+            let fields = format!("ip {host} port 6379 flags {flags} last-ok-ping-reply 0");
+            Resp::List(fields.split(' ').map(bulk).collect())
+        };
+        let selected = selected.map(|id| entry(id, "slave,promoted"));
+        let others = others.map(|id| entry(id, "slave"));
+        Resp::List(selected.into_iter().chain(others).collect())
+    }
+
+    pub(super) fn replicas_of(&self, shard: usize) -> impl Iterator<Item = ServerId> {
+        let servers = self.shards[shard].servers.iter().enumerate();
+        servers
+            .filter(|(_, server)| server.is_replica())
+            .map(move |(index, _)| ServerId { shard, index })
+    }
+
+    /// The lines of `INFO` for the replicas that follow a server.
+    fn replica_lines(&self, id: ServerId) -> String {
+        let shard = &self.shards[id.shard];
+        let lag = shard.silence().as_secs();
+        let line = |index| format!("slave{index}:ip=replica,port=6379,state=online,lag={lag}\r\n");
+        (0..shard.replica_count(id.index)).map(line).collect()
     }
 
     /// Executes the commands that describe a server. Returns `None` for all others.
@@ -99,13 +117,14 @@ impl Deployment {
             (["ROLE"], _) => Resp::List(vec![bulk(role)]),
             (["INFO", ..], _) => bulk(format_args!(
                 "redis_version:{version}\r\nrun_id:{:02x}{:02x}{:04x}{}\r\nmaxmemory:0\r\n\
-                 maxmemory_policy:noeviction\r\nconnected_slaves:{}\r\n\
+                 maxmemory_policy:noeviction\r\nconnected_slaves:{}\r\n{}\
                  uptime_in_seconds:{}\r\ncmdstat_flushdb:calls={}\r\nsecond_repl_offset:{}\r\n",
                 id.shard,
                 id.index,
                 server.restarts,
                 self.run_id_suffix,
                 self.shards[id.shard].replica_count(id.index),
+                self.replica_lines(id),
                 server.uptime().as_secs(),
                 server.flushes,
                 // All but the first server have begun as replicas.
@@ -119,6 +138,7 @@ impl Deployment {
                 Resp::List(names.iter().map(info).collect())
             }
             (["CLUSTER", "INFO"], Some(_)) => bulk("cluster_state:ok\r\n"),
+            (["CLUSTER", "NODES"], Some(_)) => self.cluster_nodes(id),
             (["CLUSTER", "SLOTS"], Some(slots)) => self.slot_ranges(id, slots),
             _ => return None,
         })

@@ -204,7 +204,7 @@ impl Deployment {
             return;
         };
         let reply = reply.unwrap_or_else(|| self.execute(session, args));
-        if is_lock_command(args) || args[0] == "WAIT" {
+        if is_lock_command(args) || args[0] == "WAIT" && args[1] != "0" {
             history::count_request(route.host, args);
             history::trace(route.host, || {
                 let host = server.map(ServerId::host).unwrap_or_default();

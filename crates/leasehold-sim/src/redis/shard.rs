@@ -51,6 +51,7 @@ pub(super) enum ServerState {
 
 /// The effect of one command or script.
 struct ReplicatedWrite {
+    sent_at: Duration,
     arrival: Duration,
     entries: Vec<(String, Option<Entry>)>,
 }
@@ -60,6 +61,10 @@ impl Server {
         self.state = ServerState::Running;
         self.started_at = Some(now());
         self.flushes = 0;
+    }
+
+    pub(super) fn is_replica(&self) -> bool {
+        self.state == ServerState::Running && !self.accepts_writes
     }
 
     pub(super) fn uptime(&self) -> Duration {
@@ -94,11 +99,8 @@ impl Shard {
 
     /// How many running replicas follow `server`. Only the current primary has any.
     pub(super) fn replica_count(&self, server: usize) -> usize {
-        let is_replica = |candidate: &&Server| {
-            candidate.state == ServerState::Running && !candidate.accepts_writes
-        };
         if server == self.primary {
-            self.servers.iter().filter(is_replica).count()
+            self.servers.iter().filter(|one| one.is_replica()).count()
         } else {
             0
         }
@@ -116,6 +118,7 @@ impl Shard {
             .back()
             .map_or(arrival, |last| last.arrival.max(arrival));
         self.in_transit.push_back(ReplicatedWrite {
+            sent_at: now(),
             arrival,
             entries: entries.collect(),
         });
@@ -139,6 +142,12 @@ impl Shard {
         &self.replica_keys
     }
 
+    /// For how long the replicas have not acknowledged a write.
+    pub(super) fn silence(&self) -> Duration {
+        let oldest = self.in_transit.iter().find(|write| write.arrival > now());
+        oldest.map_or(Duration::ZERO, |write| now() - write.sent_at)
+    }
+
     /// When the write at this offset reaches the replicas.
     pub(super) fn arrival_of(&self, offset: u64) -> Duration {
         let write = self
@@ -157,12 +166,9 @@ impl Shard {
 
     /// The replica that a failover would promote.
     pub(super) fn next_primary(&self) -> usize {
-        let is_replica = |candidate: &Server| {
-            candidate.state == ServerState::Running && !candidate.accepts_writes
-        };
         self.servers
             .iter()
-            .position(is_replica)
+            .position(Server::is_replica)
             .expect("a replica is running")
     }
 

@@ -278,7 +278,7 @@ impl Client {
     ///
     /// Four warnings are added later, and logged with the `tracing` feature: when unused records
     /// cannot be removed from the store, when a database's tokens cannot be raised after a restore,
-    /// when `replicas=auto` has lost a replica, and when a guard outlives [`Lock::using`], and so
+    /// when Redis has lost the replica that grants waited for, and when a guard outlives [`Lock::using`], and so
     /// keeps its [end token](crate::Guard::end_token) from being cancelled.
     pub fn warnings(&self) -> Vec<String> {
         self.url_warnings
@@ -287,6 +287,13 @@ impl Client {
             .chain(self.session.driver().engine().warnings())
             .chain(self.session.escaped_guard_warning.get().cloned())
             .collect()
+    }
+
+    /// Describes each server that grants no lock because its replicas are silent. Poll it, since
+    /// each call returns what the previous one has requested.
+    #[doc(hidden)]
+    pub fn replica_stalls(&self) -> Vec<String> {
+        self.session.driver().engine().replica_stalls()
     }
 
     /// Returns a warning if `name` has a surprising effect in this store: in Kubernetes, if the

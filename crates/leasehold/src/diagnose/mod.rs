@@ -136,7 +136,7 @@ async fn check_stores(
 
     // The database must be up, unlike the first store.
     let second = check_store(database, runtime, read_only).await?;
-    let first = check_store(url, runtime, read_only).await;
+    let first = check_store(&url.without_replica_wait(), runtime, read_only).await;
     let mut findings =
         first.unwrap_or_else(|error| vec![fallback::first_store_unreachable(&error)]);
     // A client with a fallback cannot wait for replicas.

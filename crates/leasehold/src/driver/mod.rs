@@ -40,7 +40,7 @@ use crate::observers::observer::{EventKind, LockEvent};
 use crate::runtime::{Runtime, Unpoisoned};
 use crate::weak_map::WeakMap;
 use admission::Windows;
-use leasehold_core::{ClaimId, Confirmation, Failed, Input, Instant, RequestError, Timing};
+use leasehold_core::{ClaimId, Failed, Input, Instant, RequestError, Timing};
 use next_in_line::HotReleases;
 use overload::Overloads;
 use queue::LockQueue;
@@ -70,8 +70,6 @@ pub(crate) struct Driver {
     runtime: Runtime,
     client_id: u64,
     timing: Timing,
-    /// What a lock waits for unless it has a durability of its own.
-    confirmation: Confirmation,
     observers: Observers,
     /// The labels of single claims, which the engine adds to the client info that it stores.
     labels: Labels,
@@ -142,7 +140,6 @@ impl Driver {
         let driver = Arc::new(Driver {
             #[cfg(feature = "_simulation")]
             deadline_task: deadlines::DeadlineTask::start(&parts.runtime),
-            confirmation: parts.engine.capabilities().confirmation,
             engine: parts.engine,
             runtime: parts.runtime,
             client_id: parts.client_id,

@@ -127,7 +127,7 @@ impl LockQueue {
         let options = QueueOptions {
             want: spec.permits,
             policy: spec.policy,
-            confirmation: driver.confirmation(&spec.policy),
+            confirmation: driver.confirmation(&spec.resource, &spec.policy),
             timing: driver.timing,
             waits: mode == QueueMode::Wait,
             full_ttl: spec.full_ttl,
@@ -179,7 +179,11 @@ impl Driver {
         // An event that the engine emits on this thread would lock the queue's mutex again, so its
         // delivery waits until the mutex is unlocked.
         let deferred = DeferEvents::new();
-        let state = queue.state.locked();
+        let mut state = queue.state.locked();
+        // Replicas come and go while a claim lives.
+        let confirmation = self.confirmation(&queue.spec.resource, &queue.spec.policy);
+        state.machine.set_confirmation(confirmation);
+
         // Read under the lock, so that the machine's time never goes back.
         let now = self.runtime.now();
         let mut step = QueueStep {
@@ -467,6 +471,7 @@ impl QueueStep<'_> {
             operation,
             awaited: self.awaited && !is_renewal,
             deadline: request.io_deadline,
+            extended_deadline: request.extended_deadline,
         });
 
         if let Some(reply) = reply {

@@ -4,7 +4,9 @@ use super::Driver;
 use super::hold::ActiveHold;
 use crate::engine::{Operation, Request};
 use crate::error::Error;
-use leasehold_core::{Confirmation, HoldPolicy, LeaseTerms, PermitRequest, RenewReply};
+use leasehold_core::{
+    Confirmation, HoldPolicy, LeaseTerms, PermitRequest, RenewReply, ResourceName,
+};
 
 impl Driver {
     /// Returns the permit request of a renewal that keeps all permits. On an engine without
@@ -18,8 +20,14 @@ impl Driver {
     }
 
     /// Returns what the grants of a lock with this policy wait for.
-    pub(crate) fn confirmation(&self, policy: &HoldPolicy) -> Confirmation {
-        self.confirmation.overridden_by(policy.durability)
+    pub(crate) fn confirmation(
+        &self,
+        resource: &ResourceName,
+        policy: &HoldPolicy,
+    ) -> Confirmation {
+        self.engine
+            .confirmation(resource)
+            .overridden_by(policy.durability)
     }
 
     /// Sends a renewal and waits for its reply.

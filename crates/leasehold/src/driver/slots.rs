@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::observers::observer::EventKind;
 use crate::runtime::CallerRuntime;
 use leasehold_core::window::{Position, RequestTimes, SlotRequest, Urgency, Window};
-use leasehold_core::{ClaimId, Failed, Holder, Instant, ReqNo, Request, RequestError};
+use leasehold_core::{ClaimId, Failed, Holder, Input, Instant, ReqNo, Request, RequestError};
 use rustc_hash::FxBuildHasher;
 use std::hash::BuildHasher;
 
@@ -275,6 +275,10 @@ impl QueueStep<'_> {
     /// Frees the slot of a claim whose reply now waits for something other than the store's capacity.
     pub(super) fn on_parked(&mut self, claim: ClaimId, reason: Parked) {
         let now = self.now;
+        if reason == Parked::UntilDurable {
+            self.state.machine.handle(now, claim, Input::Confirming);
+        }
+
         let Some(slot) = slot_of(&mut self.state.claims, claim) else {
             return;
         };

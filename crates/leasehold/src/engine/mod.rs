@@ -178,6 +178,18 @@ pub trait Engine: Send + Sync + fmt::Debug {
         Vec::new()
     }
 
+    /// Returns what a grant of this lock waits for now, unless it has a durability of its own.
+    fn confirmation(&self, resource: &ResourceName) -> Confirmation {
+        let _ = resource;
+        Confirmation::None
+    }
+
+    /// Describes each server that grants no lock because its replicas are silent. Sends the requests
+    /// whose results the next call returns.
+    fn replica_stalls(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns why requests for this lock are timing out, if the engine knows the cause.
     fn stall_reason(&self, resource: &ResourceName) -> Option<Error> {
         let _ = resource;
@@ -311,8 +323,6 @@ pub struct Capabilities {
     pub keeps_free_locks: bool,
     /// The default maximum heartbeat interval of a waiter. Longer where requests cost money.
     pub max_heartbeat_interval: Duration,
-    /// What a lock waits for unless it has a durability of its own.
-    pub confirmation: Confirmation,
 }
 
 impl Capabilities {
@@ -331,7 +341,6 @@ impl Capabilities {
             durability: false,
             keeps_free_locks: false,
             max_heartbeat_interval: HoldPolicy::DEFAULT_MAX_HEARTBEAT_INTERVAL,
-            confirmation: Confirmation::None,
         }
     }
 
@@ -397,6 +406,8 @@ pub struct Request {
     pub awaited: bool,
     /// When the request times out. A renewal that succeeds later still counts.
     pub deadline: Instant,
+    /// Replaces `deadline` once the engine has sent [`Parked::UntilDurable`].
+    pub extended_deadline: Option<Instant>,
 }
 
 impl Request {
@@ -424,6 +435,7 @@ impl Request {
             operation,
             awaited: false,
             deadline: Instant::FAR,
+            extended_deadline: None,
         }
     }
 

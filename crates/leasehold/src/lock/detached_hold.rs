@@ -142,7 +142,7 @@ impl DetachedHold {
         let reply = driver
             .renew(Request {
                 want: permits,
-                confirmation: driver.confirmation(policy),
+                confirmation: driver.confirmation(&self.resource, policy),
                 ..request
             })
             .await?;

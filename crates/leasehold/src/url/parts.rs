@@ -156,6 +156,16 @@ impl Url {
         self.scheme.is_redis() && self.option("replicas").is_some_and(is_on)
     }
 
+    /// Returns the URL without the wait for a replica that Sentinel and Cluster have by default.
+    pub(crate) fn without_replica_wait(&self) -> Url {
+        let mut url = self.clone();
+        let has_default = matches!(self.scheme, Scheme::RedisSentinel | Scheme::RedisCluster);
+        if has_default && self.option("replicas").is_none() {
+            url.options.push(UrlOption::new("replicas", "0"));
+        }
+        url
+    }
+
     /// Removes all options with this name, and returns the encoded value of the first.
     pub(crate) fn take_option(&mut self, name: &str) -> Option<String> {
         let value = self.option(name).map(str::to_owned);

@@ -30,6 +30,8 @@ pub enum IncidentKind {
     StoreDown,
     /// Processes wait for each other's locks.
     Deadlock,
+    /// A Redis primary grants no lock, because its replicas are silent.
+    ReplicaStall,
     /// A hold ended without a release.
     Lost,
     /// A holder crashed, was killed or hung.

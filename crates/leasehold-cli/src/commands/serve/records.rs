@@ -81,6 +81,8 @@ pub struct Records {
     pub last_poll: Option<(PollTime, Duration)>,
     /// Since when polls have been failing, and the last error.
     pub down: Option<(Duration, String)>,
+    /// For each primary whose replicas stop its grants, the explanation.
+    pub replica_stalls: Vec<String>,
     /// The progress of a slow listing.
     pub progress: Option<Progress>,
     /// Knows which clients had published a `Notice::Blocked` at the last poll.
@@ -152,6 +154,7 @@ impl Records {
         let mut observed = self.observations(now);
         let cycles = self.detector.cycles(&self.tracker, now);
         observed.extend(cycles.iter().map(|cycle| observe_deadlock(cycle)));
+        observed.extend(self.observe_replica_stalls(now));
         self.deadlocks = cycles
             .iter()
             .map(|cycle| cycle.iter().map(to_step).collect())
@@ -170,6 +173,15 @@ impl Records {
         self.down = None;
         self.saved_outage = None;
         self.progress = None;
+    }
+
+    fn observe_replica_stalls(&self, now: Duration) -> Option<Observation> {
+        (!self.replica_stalls.is_empty()).then(|| Observation {
+            kind: IncidentKind::ReplicaStall,
+            name: String::new(),
+            since: now,
+            text: self.replica_stalls.join("; "),
+        })
     }
 
     /// Applies an inspection of one lock.

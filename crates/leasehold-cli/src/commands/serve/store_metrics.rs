@@ -31,6 +31,10 @@ pub fn to_text(scrape: Scrape, records: &Records, max: usize, now: Duration) -> 
         let help = "Duration of the store query for this scrape";
         set_gauge("leasehold_store_look_seconds", help, &[], seconds);
 
+        let help = "Redis primaries that grant no lock because their replicas are silent";
+        let stalls = records.replica_stalls.len() as f64;
+        set_gauge("leasehold_store_replica_stalls", help, &[], stalls);
+
         let version = [label("version", env!("CARGO_PKG_VERSION"))];
         set_gauge(
             "leasehold_build_info",

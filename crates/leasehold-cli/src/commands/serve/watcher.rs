@@ -180,7 +180,10 @@ impl Watcher {
         let requested = self.clock.now();
         let min_delay = match self.snapshot().await {
             Ok(snapshot) => {
-                self.records().update(&snapshot);
+                let stalls = self.monitor.client().map(|client| client.replica_stalls());
+                let mut records = self.records();
+                records.replica_stalls = stalls.unwrap_or_default();
+                records.update(&snapshot);
                 snapshot.min_poll_delay()
             }
             Err(reason) => {

@@ -100,6 +100,10 @@ fn replica_and_failover_risks_are_reported() {
         );
     }
 
+    // The option would stop all locks of this user.
+    env.server.query("ACL SETUSER default -wait");
+    assert!(!env.report().json.to_string().contains("replicas=auto"));
+
     replica.freeze();
     env.server.query("CONFIG SET min-replicas-max-lag 1");
     wait_for("the replica warning", || {

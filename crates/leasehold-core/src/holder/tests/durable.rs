@@ -117,6 +117,32 @@ fn hand_off_of_unconfirmed_lease_needs_confirmed_renewal() {
 }
 
 #[test]
+fn restored_hold_outlasts_a_hung_replica() {
+    let mut sim = holder();
+    sim.handle(Input::Restored);
+    assert_eq!(sim.request().confirmation, CONFIRMED);
+
+    // The request times out, and its backoff ends.
+    sim.advance_to_wake();
+    sim.advance_to_wake();
+
+    assert_eq!(sim.request().confirmation, Confirmation::None);
+}
+
+#[test]
+fn only_a_request_that_awaits_its_replica_gets_more_time() {
+    let mut sim = holder();
+    sim.handle(Input::Detach);
+    let renewal = sim.request();
+    assert_eq!(sim.holder.poll_wake(), Some(renewal.io_deadline));
+
+    sim.handle(Input::Confirming);
+
+    assert_eq!(sim.holder.poll_wake(), renewal.extended_deadline);
+    assert!(renewal.extended_deadline > Some(renewal.io_deadline));
+}
+
+#[test]
 fn detach_is_confirmed() {
     let mut sim = holder();
 

@@ -102,8 +102,8 @@ impl Config {
 
         let first = match url.scheme {
             Scheme::Memory => url.clone(),
-            scheme if scheme.is_redis() && local_unsafe => url.clone(),
-            scheme if scheme.is_redis() => with_key_prefix(url.clone()),
+            scheme if scheme.is_redis() && local_unsafe => url.without_replica_wait(),
+            scheme if scheme.is_redis() => with_key_prefix(url.clone()).without_replica_wait(),
             _ => {
                 return Err(Error::config(
                     "only Redis supports a fallback: use the database as the store, without a fallback",

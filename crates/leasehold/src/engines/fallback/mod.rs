@@ -28,9 +28,7 @@ use crate::error::{Error, ErrorCause};
 use crate::runtime::{Runtime, Unpoisoned};
 use health::Health;
 use leasehold_core::access::{Access, AccessLease, AccessReply, WhichStore};
-use leasehold_core::{
-    ClaimId, ClaimReply, Confirmation, Instant, ReleaseMode, ReleaseReply, ResourceName,
-};
+use leasehold_core::{ClaimId, ClaimReply, Instant, ReleaseMode, ReleaseReply, ResourceName};
 use rustc_hash::FxHashMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
@@ -199,7 +197,6 @@ impl Engine for FallbackEngine {
 
         Capabilities {
             durability: false,
-            confirmation: Confirmation::None,
             keeps_free_locks: first.keeps_free_locks || second.keeps_free_locks,
             name: "fallback",
             reach: second.reach,

@@ -16,7 +16,7 @@ use crate::engine::{
 use crate::error::Error;
 use crate::runtime::Unpoisoned;
 use crate::url::{CredentialSource, Scheme, Url};
-use leasehold_core::{ClaimId, Instant, ResourceName};
+use leasehold_core::{ClaimId, Confirmation, Instant, ResourceName};
 use lock::NAME;
 use lock::events::NodeEventInbox;
 use lock::locks::Locks;
@@ -136,7 +136,8 @@ fn new_servers(
     inbox: &NodeEventInbox,
 ) -> Result<Servers, Error> {
     let read_only = context.events.is_read_only();
-    let with_recovery = |target: Target| Target {
+    let with_access = |target: Target| Target {
+        read_only,
         recovery: target.recovery.filter(|_| !read_only),
         ..target
     };
@@ -146,15 +147,14 @@ fn new_servers(
     if url.scheme == Scheme::RedisCluster {
         let seeds = Cluster::parse_url(url, credentials)?;
         let client = client(&seeds[0]);
-        let seeds = seeds.into_iter().map(with_recovery).collect();
+        let seeds = seeds.into_iter().map(with_access).collect();
         return Ok(Servers::Cluster(Cluster::new(seeds, client)));
     }
 
     let target = Target {
-        read_only,
         may_batch: true,
         url: Some(url.clone()),
-        ..with_recovery(Target::parse(url, credentials)?)
+        ..with_access(Target::parse(url, credentials)?)
     };
     if let Some(tracker) = &target.recovery {
         tracker.set_keys(target.space.recovery(target.db));
@@ -189,7 +189,6 @@ impl Engine for RedisEngine {
             permits: true,
             push,
             durability: true,
-            confirmation: self.locks.servers.target().replicas,
             one_token_order,
             ..with_queue
         }
@@ -200,6 +199,10 @@ impl Engine for RedisEngine {
             Some(recovery) => recovery.send(&self.locks, request),
             None => self.locks.send(request),
         }
+    }
+
+    fn confirmation(&self, resource: &ResourceName) -> Confirmation {
+        self.locks.confirmation(resource)
     }
 
     fn shard_of(&self, resource: &ResourceName) -> u64 {
@@ -303,6 +306,14 @@ impl Engine for RedisEngine {
     fn stall_reason(&self, resource: &ResourceName) -> Option<Error> {
         let error = self.locks.stall_reason(resource)?;
         Some(error.with_engine(NAME).with_unknown_outcome())
+    }
+
+    fn replica_stalls(&self) -> Vec<String> {
+        let primaries = self.locks.servers.primaries();
+        primaries
+            .iter()
+            .filter_map(|node| node.replica_stall())
+            .collect()
     }
 
     fn close(&self) -> EngineFuture<()> {

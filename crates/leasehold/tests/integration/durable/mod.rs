@@ -1,6 +1,7 @@
 //! Locks that count as held only once replicas, or the disk, have them.
 #![cfg(feature = "redis")]
 
+mod candidates;
 mod url;
 
 use crate::support::redis::{RedisServer, residue};

@@ -29,7 +29,11 @@ fn assert_names_replica(error: &Error, replica: &RedisServer) {
     let text = error.to_string();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(text.contains(&format!(":{}", replica.port())), "{text}");
-    assert!(text.contains("repl-timeout"), "{text}");
+    // A replica that has only just stopped looks like one that lags.
+    assert!(
+        text.contains("repl-timeout") || text.contains("lag"),
+        "{text}"
+    );
 }
 
 async fn await_replication_state(primary: &RedisServer, state: &str) {
@@ -39,6 +43,13 @@ async fn await_replication_state(primary: &RedisServer, state: &str) {
         assert!(Instant::now() < deadline, "{}", info());
         sleep(Duration::from_millis(10)).await;
     }
+}
+
+async fn remove_replica(cluster: &mut RedisCluster, shard: usize) {
+    let id: String = cluster.nodes[SHARDS + shard].query(&["CLUSTER", "MYID"]);
+    cluster.nodes[SHARDS + shard].kill();
+    cluster.nodes[shard].query::<()>(&["CLUSTER", "FORGET", &id]);
+    await_replication_state(&cluster.nodes[shard], "connected_slaves:0").await;
 }
 
 async fn await_waiter(client: &Client, lock: &Lock) {
@@ -232,8 +243,7 @@ async fn cluster_warns_only_of_shards_that_lose_a_replica() {
     for primary in &cluster.nodes[..SHARDS] {
         await_replication_state(primary, "state=online").await;
     }
-    cluster.nodes[SHARDS].kill();
-    await_replication_state(&cluster.nodes[0], "connected_slaves:0").await;
+    remove_replica(&mut cluster, 0).await;
     let url = format!("{}?replicas=auto", cluster.plain_url());
     let client = Client::connect(&url).await.unwrap();
     let lock_each_shard = async |cluster: &RedisCluster, number| {
@@ -246,8 +256,7 @@ async fn cluster_warns_only_of_shards_that_lose_a_replica() {
     assert_eq!(client.warnings(), [""; 0]);
 
     // One shard loses its replica, and another one its primary.
-    cluster.nodes[SHARDS + 1].kill();
-    await_replication_state(&cluster.nodes[1], "connected_slaves:0").await;
+    remove_replica(&mut cluster, 1).await;
     cluster.nodes[2].kill();
     cluster.nodes[SHARDS + 2].query::<()>(&["CLUSTER", "FAILOVER", "TAKEOVER"]);
     lock_each_shard(&cluster, 1).await;
@@ -319,6 +328,32 @@ async fn held_lock_wastes_no_wait_for_a_slow_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiter_outlasts_the_lag_of_a_healthy_replica() {
+    let primary = RedisServer::start_with(&["--repl-diskless-sync-delay", "0"]);
+    let link = Proxy::for_port(primary.port());
+    let replica = RedisServer::start_with(&["--replicaof", "127.0.0.1", &link.port().to_string()]);
+    wait_until_acknowledging(&primary);
+    let client = connect(&primary, "auto").await;
+    // The round trip is longer than the timeout of an ordinary request.
+    link.set_delay(Duration::from_millis(1200));
+
+    let error = client.mutex("a").unwrap().try_acquire().await.unwrap_err();
+    assert!(
+        error.to_string().contains("the lag of 127.0.0.1"),
+        "{error}"
+    );
+
+    let acquire = async |lock: Lock| {
+        let guard = lock.ttl(LONG_TTL).acquire_timeout(LONG_TTL / 10).await;
+        let guard = guard.unwrap().unwrap();
+        let replicated: String =
+            replica.query(&["GET", &format!("leasehold:{}", guard.resource())]);
+        assert!(replicated.contains(&guard.claim().to_string()));
+    };
+    join_all(every_kind(&client, "").map(acquire)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiter_with_short_ttl_learns_of_hung_replica() {
     let (primary, replica) = start_with_replica();
     let client = connect(&primary, "auto").await;
@@ -358,8 +393,19 @@ async fn replica_counts_only_after_its_first_sync() {
 
     wait_until_acknowledging(&primary);
     replica.freeze();
-    let later = client.mutex("b").unwrap();
-    assert_names_replica(&later.try_acquire().await.unwrap_err(), &replica);
+    let deadline = Instant::now() + Duration::from_secs(30);
+    for number in 0.. {
+        if let Err(error) = client
+            .mutex(number.to_string())
+            .unwrap()
+            .try_acquire()
+            .await
+        {
+            return assert_names_replica(&error, &replica);
+        }
+        assert!(Instant::now() < deadline, "the replica was not noticed");
+        sleep(Duration::from_millis(50)).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -73,8 +73,13 @@ impl RedisCluster {
 
     /// Sets how long a node may be silent before the others consider it dead.
     pub fn set_node_timeout(&self, timeout: Duration) {
+        RedisCluster::set_node_timeout_of(&self.nodes, timeout);
+    }
+
+    /// Like [`RedisCluster::set_node_timeout`], for some of the nodes.
+    pub fn set_node_timeout_of(nodes: &[RedisServer], timeout: Duration) {
         let millis = timeout.as_millis().to_string();
-        for node in &self.nodes {
+        for node in nodes {
             node.query::<()>(&["CONFIG", "SET", "cluster-node-timeout", &millis]);
         }
     }

@@ -15,6 +15,7 @@ import { badge, clock, count, lockLink, make, printable, process, processText, s
 const KINDS = /** @type {const} */ ({
   store_down: ["Outage", "red"],
   deadlock: ["Deadlock", "red"],
+  replica_stall: ["Silent replica", "red"],
   lost: ["Lost", "red"],
   crashed: ["Lost", "red"],
   revoked: ["Revoked", "violet"],
@@ -63,7 +64,7 @@ export function eventItem(trouble) {
     if (trouble.is_now) length.append(ticking("since", trouble.from));
     subject.append(length);
   } else {
-    subject.append(lockLink(trouble.name));
+    subject.append(trouble.kind === "replica_stall" ? make("b", "No grants") : lockLink(trouble.name));
     if (trouble.times > 1) subject.append(make("span", ` · ${count(trouble.times)} times`, "soft"));
     if (!ENDINGS.includes(trouble.kind) && !trouble.is_now) subject.append(make("span", " · resolved", "soft"));
   }

@@ -4,6 +4,7 @@ use super::server::{Denial, Server};
 use crate::engine::Confirmation;
 use crate::engines::redis::transport::handshake::check_version;
 use crate::engines::redis::transport::online_replicas::replica_field;
+use crate::error::ErrorKind;
 use crate::finding::Finding;
 use crate::finding::text;
 use crate::url::settings::format_address;
@@ -162,7 +163,7 @@ fn check_replicas(server: &Server) -> Option<Finding> {
     }
 
     // `check_replica_wait` says what remains of the risk.
-    if server.target.replicas != Confirmation::None {
+    if server.target.replicas != Confirmation::None && server.wait_refusal.is_none() {
         return Some(Finding::ok(id, "the replicas are in sync", detail));
     }
 
@@ -175,11 +176,20 @@ fn check_replicas(server: &Server) -> Option<Finding> {
 /// These are only notes, since a warning would change the exit code for a setup that works.
 fn check_replica_wait(server: &Server) -> Option<Finding> {
     let id = "redis.replicas.wait";
-    let count = server.info_number("connected_slaves")?;
+    if server.target.replicas == Confirmation::OnlineReplica
+        && let Some(finding) = check_wait_commands(server)
+    {
+        return Some(finding);
+    }
+
+    server.info("connected_slaves")?;
+    let count = server.replicas.online.len();
     let use_auto = "# write replicas=auto in the URL of every client";
+    let would_work =
+        !server.target.read_only && server.wait_refusal.is_none() && server.replicas.is_responding;
 
     match server.target.replicas {
-        Confirmation::None if count == 0 => None,
+        Confirmation::None if !would_work => None,
         Confirmation::None => Some(
             Finding::note(id, "grants do not wait for a replica", format!("{count} connected"))
                 .means("a crash of the primary loses the latest locks. With the option, a lock is granted only once a replica has it")
@@ -192,15 +202,47 @@ fn check_replica_wait(server: &Server) -> Option<Finding> {
                 .remedy(format!("{use_auto}, or add a replica")),
         ),
         Confirmation::OnlineReplica if count == 0 => Some(
-            Finding::note(id, "there is no replica to wait for", "replicas=auto, 0 connected")
+            Finding::note(id, "there is no replica to wait for", "0 connected")
                 .means("grants count at once until a replica is online"),
         ),
         Confirmation::OnlineReplica if count > 1 => Some(
-            Finding::note(id, "grants wait for one of several replicas", format!("replicas=auto, {count} connected"))
+            Finding::note(id, "grants wait for one of several replicas", format!("{count} connected"))
                 .means("a failover can still promote another one, which lacks the latest locks"),
         ),
         _ => Some(Finding::ok(id, "grants wait for replicas", format!("{count} connected"))),
     }
+}
+
+/// Reports a command that `replicas=auto` lacks. Only a URL that names the option then fails.
+fn check_wait_commands(server: &Server) -> Option<Finding> {
+    let id = "redis.replicas.wait";
+    let info_denial = server.unreadable.iter().find(|(name, _)| *name == "INFO");
+    let (command, is_denied) = match (&server.wait_refusal, info_denial) {
+        _ if server.target.read_only => return None,
+        (Some(error), _) => ("WAIT", error.kind() == ErrorKind::Permission),
+        (None, Some((_, denial))) => ("INFO", *denial == Denial::Command),
+        (None, None) if server.info("connected_slaves").is_none() => ("INFO replication", false),
+        (None, None) => return None,
+    };
+
+    let detail = if is_denied {
+        format!("{command} is refused to the user {}", server.user)
+    } else {
+        format!("the server does not offer {command}")
+    };
+    let finding = if server.target.names_replicas {
+        Finding::danger(id, "grants cannot wait for a replica", detail)
+            .means("locks do not work with replicas=auto in the URL")
+    } else {
+        Finding::note(id, "grants do not wait for a replica", detail)
+            .means("a primary that is cut off together with a client can give a lock two holders, and a crash can lose reservations")
+    };
+
+    Some(if is_denied {
+        finding.remedy(server.cli_command(["ACL", "SETUSER", &server.user, "+wait", "+info"]))
+    } else {
+        finding
+    })
 }
 
 /// Host and port of each connected replica, as the primary names them.

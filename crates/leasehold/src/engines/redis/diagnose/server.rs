@@ -1,10 +1,13 @@
 //! The server being checked: a connection to it, its settings, and `redis-cli` commands for it.
 
 use crate::engines::redis::transport::config::{Address, Target};
+use crate::engines::redis::transport::confirmations::wait_cmd;
 use crate::engines::redis::transport::connection::{Connection, DeadlineWatch, OnPush};
 use crate::engines::redis::transport::errors::{CommandError, to_reply};
 use crate::engines::redis::transport::handshake;
 use crate::engines::redis::transport::node::timeout_error;
+use crate::engines::redis::transport::online_replicas::{OnlineReplicas, Replicas};
+use crate::engines::redis::transport::replica_survey::refusal;
 use crate::error::{Error, ErrorCause};
 use crate::finding::text;
 use crate::net::dial;
@@ -51,6 +54,10 @@ pub(super) struct Server {
     config: HashMap<String, String>,
     /// Which of `INFO` and `CONFIG GET` were rejected, and why.
     pub(super) unreadable: Vec<(&'static str, Denial)>,
+    /// The error that `replicas=auto` gets for `WAIT`. A read-only check does not try the command.
+    pub(super) wait_refusal: Option<Error>,
+    /// The replicas that `INFO` lists.
+    pub(super) replicas: Replicas,
     pub(super) user: String,
     /// The name of a lock that no other client uses.
     name: ResourceName,
@@ -117,6 +124,8 @@ impl Server {
             info: HashMap::new(),
             config: HashMap::new(),
             unreadable: Vec::new(),
+            wait_refusal: None,
+            replicas: Replicas::default(),
             name,
             client: Runtime::unique_id(),
         };
@@ -150,6 +159,13 @@ impl Server {
             &hello.as_ref().map(to_map).unwrap_or_default(),
         );
         server.config = replies[2..].iter().flat_map(to_map).collect();
+
+        let info = as_text(&replies[1]).unwrap_or_default();
+        server.replicas = OnlineReplicas::default().update(&info, runtime.now());
+        if !server.target.read_only {
+            let probe = wait_cmd("WAIT", &[0], Duration::ZERO);
+            server.wait_refusal = refusal(&server.request(probe).await?, "WAIT");
+        }
 
         Ok(server)
     }

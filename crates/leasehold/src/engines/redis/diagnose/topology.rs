@@ -95,10 +95,10 @@ fn report_denied_replicas(sentinel: &Target) -> Finding {
 
     Finding::note(
         "sentinel.replicas",
-        "the sentinel does not show this user a failover in progress",
+        "the sentinel does not show this user its replicas",
         format!("{address:?} denies SENTINEL REPLICAS"),
     )
-    .means("a client that starts during a planned failover can lose its locks")
+    .means("a client that starts during a planned failover can lose its locks, and only the primary's own list decides whether grants wait for a replica")
     .remedy(format!(
         "# on the sentinel {address:?}: ACL SETUSER {user} +sentinel|replicas"
     ))

@@ -7,19 +7,32 @@
 use super::locks::Locks;
 use crate::engine::{Event, Operation, Parked, Request};
 use crate::engines::record::lost_before_durable;
-use crate::engines::redis::transport::confirmations::{Interest, OnConfirmed};
-use crate::engines::redis::transport::node::Node;
+use crate::engines::redis::transport::confirmations::{Interest, IsPatient, OnConfirmed};
 use crate::engines::redis::transport::servers::Servers;
 use crate::error::Error;
-use leasehold_core::{Confirmation, ResourceName};
+use leasehold_core::{Confirmation, Instant, ResourceName};
 use leasehold_wire::{Call, RenewOutcome, Reply, renew};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 
 impl Locks {
+    /// See [`Engine::confirmation`](crate::engine::Engine::confirmation).
+    pub(crate) fn confirmation(&self, resource: &ResourceName) -> Confirmation {
+        let confirmation = self.servers.target().replicas;
+        let is_waived = || {
+            let node = self.servers.node_for(self.slot(resource));
+            node.is_ok_and(|node| node.waives_replica_wait())
+        };
+
+        if confirmation == Confirmation::OnlineReplica && is_waived() {
+            return Confirmation::None;
+        }
+        confirmation
+    }
+
     /// Calls `on_done` once the claim's hold is as durable as its request requires.
     pub(crate) fn when_durable(
-        &self,
+        self: &Arc<Locks>,
         request: Request,
         on_done: impl FnOnce(Result<(), Error>) + Send + 'static,
     ) {
@@ -44,22 +57,40 @@ impl Locks {
 
     /// Calls `on_done` once the replicas or the disk catch up. This proves nothing about a claim.
     pub(crate) fn when_caught_up(
-        &self,
+        self: &Arc<Locks>,
         request: Request,
         on_done: impl FnOnce(Result<(), Error>) + Send + 'static,
     ) {
         // `WAIT` needs a preceding write. Raising the token counter to the server's clock always
         // writes, and is harmless.
         let raise = self.raise_call(&request.resource, 0);
-        self.confirm(
-            request,
-            vec![raise],
-            Box::new(move |reply| on_done(reply.map(drop))),
-        );
+
+        // An extended wait can end too late for the claim itself, which must then be repeated.
+        let send_by = request.extended_deadline.map_or(Instant::FAR, |_| {
+            request
+                .deadline
+                .before(request.terms.heartbeat_interval / 4)
+        });
+        let runtime = self.runtime.clone();
+        let check_time = move |_| {
+            if runtime.now() > send_by {
+                return Err(Error::unavailable("the replicas have only just caught up"));
+            }
+            Ok(())
+        };
+
+        let on_done =
+            Box::new(move |reply: Result<Reply, Error>| on_done(reply.and_then(check_time)));
+        self.confirm(request, vec![raise], on_done);
     }
 
     /// Runs a script, and passes its reply to `on_done` once what it read or wrote is durable.
-    pub(crate) fn call_durably(&self, request: Request, call: Call, on_done: OnConfirmed) {
+    pub(crate) fn call_durably(
+        self: &Arc<Locks>,
+        request: Request,
+        call: Call,
+        on_done: OnConfirmed,
+    ) {
         // After a failover, the new primary may have the same claim, but a counter below the token
         // that the old primary gave it.
         let seen = self.seen_token(&request.resource);
@@ -67,14 +98,14 @@ impl Locks {
         self.confirm(request, vec![call, raise], on_done);
     }
 
-    fn confirm(&self, request: Request, calls: Vec<Call>, on_done: OnConfirmed) {
+    fn confirm(self: &Arc<Locks>, request: Request, calls: Vec<Call>, on_done: OnConfirmed) {
         self.events
             .send(Event::Parked(request.claim, Parked::UntilDurable));
         self.send_confirmation(request, calls, Interest::Always, on_done);
     }
 
     pub(super) fn send_confirmation(
-        &self,
+        self: &Arc<Locks>,
         request: Request,
         calls: Vec<Call>,
         interest: Interest,
@@ -86,14 +117,23 @@ impl Locks {
                     .into_iter()
                     .map(|call| self.declare_keys(call))
                     .collect();
-                let mut on_done = self.refresh_slots_on_error(on_done);
-                if request.waits_for_online_replica() {
-                    on_done = self.warn_of_replica_loss(&node, &request.resource, on_done);
-                }
-                node.confirm(request, calls, interest, on_done)
+                let on_done = self.refresh_slots_on_error(on_done);
+                let is_patient = self.patience_of(request.clone());
+                node.confirm(request, calls, interest, is_patient, on_done)
             }
             Err(error) => on_done(Err(error.with_unknown_outcome())),
         }
+    }
+
+    /// A request is patient unless it is a non-blocking claim, or its claim has moved on.
+    fn patience_of(self: &Arc<Locks>, request: Request) -> IsPatient {
+        let is_try = matches!(request.operation, Operation::Claim(options) if !options.wait);
+        let locks = Arc::downgrade(self);
+
+        Box::new(move || {
+            let is_latest = |locks: Arc<Locks>| locks.claims().is_latest(&request);
+            !is_try && locks.upgrade().is_some_and(is_latest)
+        })
     }
 
     /// Makes a failed confirmation reread a Cluster's slots. The node may lack its replicas because
@@ -109,30 +149,6 @@ impl Locks {
                 && let Some(cluster) = cluster.upgrade()
             {
                 cluster.request_refresh();
-            }
-            on_done(reply);
-        })
-    }
-
-    fn warn_of_replica_loss(
-        &self,
-        node: &Arc<Node>,
-        resource: &ResourceName,
-        on_done: OnConfirmed,
-    ) -> OnConfirmed {
-        let replica_loss = Arc::clone(&self.replica_loss);
-        let node = Arc::downgrade(node);
-        let slot = self.slot(resource);
-        let cluster = match &self.servers {
-            Servers::Cluster(cluster) => Arc::downgrade(cluster),
-            Servers::One(_) => Weak::new(),
-        };
-
-        Box::new(move |reply| {
-            if reply.is_ok()
-                && let Some(node) = node.upgrade()
-            {
-                replica_loss.check(&node, slot, cluster.upgrade().as_deref());
             }
             on_done(reply);
         })

@@ -33,7 +33,7 @@ impl EarlyConfirmation {
 impl Locks {
     /// Calls `send_claim`, and then sends the early confirmation if wasting it would cost little.
     pub(super) fn with_early_confirmation(
-        &self,
+        self: &Arc<Locks>,
         request: Request,
         send_claim: impl FnOnce(Request, Option<EarlyConfirmation>),
     ) {
@@ -58,7 +58,12 @@ impl Locks {
         node.is_ok_and(|node| node.confirmations.is_prompt())
     }
 
-    fn confirm_early(&self, request: Request, interest: Interest, sender: Sender<RenewalReply>) {
+    fn confirm_early(
+        self: &Arc<Locks>,
+        request: Request,
+        interest: Interest,
+        sender: Sender<RenewalReply>,
+    ) {
         // The claim sets the key and draws its token in two commands. The token that this renewal
         // draws shows whether it has followed both.
         let renewal = renew(self.keys(&request), request.claim, request.terms, 1);

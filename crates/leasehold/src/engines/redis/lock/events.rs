@@ -7,6 +7,7 @@
 use super::locks::Locks;
 use super::notifications::Notifications;
 use super::pause::DelayedRequests;
+use super::replica_loss::ReplicaLoss;
 use crate::engine::location::MISSING_FALLBACK_WARNING;
 use crate::engine::{Context, Event, EventSender};
 use crate::engines::redis::transport::counter_raises::CounterBounds;
@@ -108,7 +109,7 @@ impl Locks {
             rejects_scripts: AtomicBool::new(false),
             rejects_info: AtomicBool::new(false),
             warnings: Mutex::default(),
-            replica_loss: Arc::default(),
+            replica_loss: ReplicaLoss::default(),
             has_fallback_clients: AtomicBool::new(false),
             registry_wake: Notify::new(),
             registry_stale: AtomicBool::new(false),

@@ -65,7 +65,7 @@ pub(crate) struct Locks {
     /// True once a server has rejected `INFO`, with which monitors detect a restart or a flush.
     pub(crate) rejects_info: AtomicBool,
     pub(crate) warnings: Mutex<Vec<String>>,
-    pub(crate) replica_loss: Arc<ReplicaLoss>,
+    pub(crate) replica_loss: ReplicaLoss,
     /// True once a handshake with any node has found clients that use a fallback.
     pub(crate) has_fallback_clients: AtomicBool,
     pub(crate) closing: AtomicBool,
@@ -154,6 +154,7 @@ impl Locks {
         if let Some(error) = self.recent_silence(&request) {
             return reject(&request, error);
         }
+        self.check_replica_loss(&request);
         if self.is_for_permits(&request) {
             return self.send_to_permits(request);
         }

@@ -1,14 +1,17 @@
 //! Warns once per primary if `replicas=auto` grants a lock without the replica that its shard had.
 
+use super::locks::Locks;
+use crate::engine::{Confirmation, Operation, Request};
 use crate::engines::redis::transport::cluster::Cluster;
 use crate::engines::redis::transport::node::Node;
+use crate::engines::redis::transport::servers::Servers;
 use crate::runtime::Unpoisoned;
 use std::sync::{Arc, Mutex, Weak};
 
 /// This belongs to the client, since a Cluster's failover replaces one node with another.
 #[derive(Default)]
 pub(crate) struct ReplicaLoss {
-    /// The shards that had a replica at their last confirmation.
+    /// The shards that had a replica at their last claim.
     replicated: Mutex<Vec<Shard>>,
     warnings: Mutex<Vec<String>>,
 }
@@ -20,15 +23,30 @@ struct Shard {
     slot: Option<u16>,
 }
 
+impl Locks {
+    /// Notes for each new claim whether its primary has a replica.
+    pub(super) fn check_replica_loss(&self, request: &Request) {
+        let is_new = matches!(request.operation, Operation::Claim(options) if options.first);
+        if !is_new || self.servers.target().replicas != Confirmation::OnlineReplica {
+            return;
+        }
+
+        let slot = self.slot(&request.resource);
+        let cluster = match &self.servers {
+            Servers::Cluster(cluster) => Some(&**cluster),
+            Servers::One(_) => None,
+        };
+        if let Ok(node) = self.servers.node_for(slot) {
+            self.replica_loss.check(&node, slot, cluster);
+        }
+    }
+}
+
 impl ReplicaLoss {
-    /// Called after each successful confirmation of `replicas=auto`, with the slot of its lock.
-    pub(super) fn check(&self, node: &Arc<Node>, slot: Option<u16>, cluster: Option<&Cluster>) {
-        let has_replica = !node
-            .confirmations
-            .online_replicas
-            .locked()
-            .addresses()
-            .is_empty();
+    fn check(&self, node: &Arc<Node>, slot: Option<u16>, cluster: Option<&Cluster>) {
+        let Some(has_replica) = node.replicas.has_candidate() else {
+            return;
+        };
 
         let mut replicated = self.replicated.locked();
         let count = replicated.len();
@@ -47,7 +65,7 @@ impl ReplicaLoss {
 
     fn warn_once(&self, node: &Node) {
         let warning = format!(
-            "{:?} was left without an online replica: until it has one, replicas=auto grants locks that a crash of this server can lose",
+            "{:?} was left without an online replica: until it has one, a crash of this server can lose its locks",
             node.target.address
         );
 

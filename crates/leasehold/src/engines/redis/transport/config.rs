@@ -86,6 +86,8 @@ pub(crate) struct Target {
     /// The key prefix, from which all names of keys and channels are built.
     pub(crate) space: Space,
     pub(crate) replicas: Confirmation,
+    /// False if `replicas` is the default, which waits only where the server and the user allow it.
+    pub(crate) names_replicas: bool,
     /// `None` if this client takes no part in recoveries. Clones of the target share it.
     pub(crate) recovery: Option<Arc<RecoveryTracker>>,
     pub(crate) in_cluster: bool,
@@ -172,6 +174,7 @@ impl Target {
             db: parse_database(settings, database)?,
             space: space.map_err(|error| Error::config(error.to_string()))?,
             replicas: parse_replicas(settings)?,
+            names_replicas: settings.get("replicas").is_some(),
             recovery: has_recovery.then(Arc::default),
             in_cluster: false,
             may_batch: false,
@@ -184,7 +187,11 @@ impl Target {
     #[cfg(any(test, fuzzing))]
     pub(crate) fn describe(&self) -> String {
         let password = self.password.as_ref().map(|secret| &secret.0);
-        let settings = (self.space.prefix(), &self.user, password, self.replicas);
+        let replicas = self
+            .names_replicas
+            .then_some(self.replicas)
+            .unwrap_or_default();
+        let settings = (self.space.prefix(), &self.user, password, replicas);
 
         let mut text = format!("{settings:?}");
         if let Address::Sentinel(sentinels) = &self.address {
@@ -340,7 +347,10 @@ fn parse_database(settings: &Settings<'_>, path: &str) -> Result<u32, Error> {
 
 fn parse_replicas(settings: &Settings<'_>) -> Result<Confirmation, Error> {
     let Some(text) = settings.get("replicas") else {
-        return Ok(Confirmation::None);
+        return Ok(match settings.url.scheme {
+            Scheme::RedisSentinel | Scheme::RedisCluster => Confirmation::OnlineReplica,
+            _ => Confirmation::None,
+        });
     };
 
     let value = text.trim_matches([' ', '"', '\'']);

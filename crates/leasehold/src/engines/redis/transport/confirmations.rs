@@ -10,13 +10,12 @@
 //! example after a failover. So the caller also sends a script whose reply proves that this server
 //! has the grant.
 //!
-//! With `replicas=auto`, `INFO` follows the write and tells whether there is a replica to wait for.
+//! `replica_wait.rs` has the wait of `replicas=auto`.
 
 use super::cluster::Redirect;
 use super::connection::{Connection, Values};
 use super::errors::{CommandError, read_only_error};
-use super::node::{ConnKind, Node};
-use super::online_replicas::OnlineReplicas;
+use super::node::{ConnKind, IO_TIMEOUT, Node};
 use super::script::{eval_cmd, single_reply, to_replies};
 use crate::engine::Request;
 use crate::error::{Error, ErrorCause};
@@ -31,7 +30,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 /// How late the server's reply may arrive after its wait has timed out.
-const MAX_REPLY_DELAY: Duration = Duration::from_secs(1);
+pub(super) const MAX_REPLY_DELAY: Duration = Duration::from_secs(1);
 
 /// The server's wait ends at most this long before the caller's deadline, so that its reply arrives
 /// in time.
@@ -41,8 +40,8 @@ const MAX_REPLY_LATENCY: Duration = Duration::from_millis(200);
 /// 2 s if the client has several such locks.
 const MIN_EVERYSEC_TTL: Duration = Duration::from_secs(9);
 
-/// How long to wait for the replicas. After that, the lock is released.
-const MAX_REPLICA_LAG: Duration = Duration::from_millis(500);
+/// How long to wait for the replicas. After that, the lock is released, unless its claim is patient.
+pub(super) const MAX_REPLICA_LAG: Duration = Duration::from_millis(500);
 
 /// The longest confirmation after which the next one is expected to be short too.
 const MAX_PROMPT_DURATION: Duration = Duration::from_millis(20);
@@ -65,10 +64,10 @@ pub(crate) struct Confirmations {
     /// True if no confirmation is pending, and the last one succeeded quickly. Written only under
     /// the mutex of `waiting`.
     is_prompt: AtomicBool,
-    /// Only `replicas=auto` updates this.
-    pub(crate) online_replicas: Mutex<OnlineReplicas>,
-    /// Like `OnlineReplicas::silence`, but it remains while the next confirmation is waiting.
-    last_silence: Mutex<Option<(Instant, Error)>>,
+    /// When `replicas=auto` last failed a claim, and its error. A success clears it.
+    last_failure: Mutex<Option<(Instant, Error)>>,
+    /// Like `last_failure`, but it is also set while the claims still wait.
+    last_delay: Mutex<Option<(Instant, Error)>>,
 }
 
 /// For how long a claim needs the result of its confirmation.
@@ -80,21 +79,28 @@ pub(crate) enum Interest {
 
 /// A request that awaits confirmation: a grant, a renewal, or a new claim that is held back until
 /// the replicas or the disk catch up.
-struct Unconfirmed {
+pub(super) struct Unconfirmed {
     request: Request,
     /// The scripts to run before the wait. The last one writes.
     calls: Vec<Call>,
     interest: Interest,
+    pub(super) is_patient: IsPatient,
+    pub(super) queued_at: Instant,
+    /// The latest end of its wait, which leaves time for the reply.
+    pub(super) deadline: Instant,
 }
 
+/// Returns true while `replicas=auto` may wait for longer than [`MAX_REPLICA_LAG`].
+pub(crate) type IsPatient = Box<dyn Fn() -> bool + Send + Sync>;
+
 impl Unconfirmed {
-    fn is_discarded(&self) -> bool {
+    pub(super) fn is_discarded(&self) -> bool {
         matches!(&self.interest, Interest::WhileAlive(owner) if owner.strong_count() == 0)
     }
 }
 
 /// For each claim of a batch: the reply to its first script, or why it is not durable.
-type BatchResults = Vec<Result<Reply, Error>>;
+pub(super) type BatchResults = Vec<Result<Reply, Error>>;
 
 /// Receives the reply to the first script, once the state that the script saw is durable.
 pub(crate) type OnConfirmed = Box<dyn FnOnce(Result<Reply, Error>) + Send>;
@@ -106,16 +112,16 @@ impl Confirmations {
         waiting.into_iter().for_each(|(_, then)| then(Err(error())));
     }
 
-    /// Returns the error of the last confirmation of `replicas=auto`, if that has just found the
-    /// replicas silent.
+    /// Returns the error of the last confirmation of `replicas=auto`, if that has just failed
+    /// for lack of a replica.
     pub(crate) fn recent_silence(&self, now: Instant) -> Option<Error> {
-        let (at, error) = self.online_replicas.locked().silence.clone()?;
+        let (at, error) = self.last_failure.locked().clone()?;
         (now.since(at) < MAX_REPLICA_LAG).then_some(error)
     }
 
     /// Like [`Confirmations::recent_silence`], but long enough to explain a timeout.
     pub(crate) fn stall_reason(&self, now: Instant) -> Option<Error> {
-        let (at, error) = self.last_silence.locked().clone()?;
+        let (at, error) = self.last_delay.locked().clone()?;
         (now.since(at) < MAX_SILENCE_AGE).then_some(error)
     }
 
@@ -130,6 +136,39 @@ impl Confirmations {
         self.is_prompt.store(false, Ordering::Relaxed);
     }
 
+    pub(super) fn record_delay(&self, now: Instant, error: &Error) {
+        *self.last_delay.locked() = Some((now, error.clone()));
+    }
+
+    pub(super) fn record_failure(&self, now: Instant, error: &Error) {
+        *self.last_failure.locked() = Some((now, error.clone()));
+        self.is_lagging.store(true, Ordering::Relaxed);
+    }
+
+    /// Removes the overdue claims of `replicas=auto` that wait for the next batch.
+    pub(super) fn take_overdue(
+        &self,
+        is_overdue: impl Fn(&Unconfirmed) -> bool,
+    ) -> Vec<OnConfirmed> {
+        // `is_overdue` locks the claim table, under whose mutex a confirmation can be requested.
+        let mut items = mem::take(&mut *self.waiting.locked());
+        let overdue = items
+            .extract_if(.., |(item, _)| {
+                item.request.waits_for_online_replica() && is_overdue(item)
+            })
+            .map(|(_, then)| then)
+            .collect();
+
+        self.waiting.locked().splice(..0, items);
+        overdue
+    }
+
+    /// True if a lock with a number of replicas, or one on the disk, waits for the next batch.
+    pub(super) fn has_strict(&self) -> bool {
+        let is_strict = |(item, _): &(Unconfirmed, _)| !item.request.waits_for_online_replica();
+        self.waiting.locked().iter().any(is_strict)
+    }
+
     /// Records what a finished batch has shown about the replicas or the disk.
     fn record_outcome(&self, batch: &[Unconfirmed], results: &BatchResults, duration: Duration) {
         let has_failed = results.iter().any(Result::is_err);
@@ -140,8 +179,10 @@ impl Confirmations {
             self.is_lagging.store(has_failed, Ordering::Relaxed);
         }
 
-        let silence = self.online_replicas.locked().silence.clone();
-        *self.last_silence.locked() = silence;
+        if !has_failed {
+            *self.last_failure.locked() = None;
+            *self.last_delay.locked() = None;
+        }
 
         let waiting = self.waiting.locked();
         let is_prompt = waiting.is_empty() && !has_failed && duration <= MAX_PROMPT_DURATION;
@@ -175,13 +216,19 @@ impl Node {
         request: Request,
         calls: Vec<Call>,
         interest: Interest,
+        is_patient: IsPatient,
         then: OnConfirmed,
     ) {
         let confirmations = &self.confirmations;
+        let now = self.runtime.now();
+        let deadline = request.extended_deadline.unwrap_or(request.deadline);
         let item = Unconfirmed {
             request,
             calls,
             interest,
+            is_patient,
+            queued_at: now,
+            deadline: now + time_for_wait(deadline.since(now)),
         };
         confirmations.push(item, then);
 
@@ -209,20 +256,8 @@ impl Node {
             .min()
             .unwrap_or(now);
 
-        let confirmed = async {
-            let conn = self.lazy_conn(ConnKind::Durability).await?;
-            self.write_and_wait(&conn, &batch, deadline).await
-        };
-        let confirmed = self
-            .runtime
-            .timeout_at(deadline + MAX_REPLY_DELAY, confirmed)
-            .await;
-
-        let confirmed = confirmed.unwrap_or_else(|| {
-            Err(Error::unavailable(
-                "the server did not confirm in time that the lock is durable",
-            ))
-        });
+        let mut callbacks: Vec<_> = callbacks.into_iter().map(Some).collect();
+        let confirmed = self.write_and_wait(&batch, &mut callbacks, deadline).await;
         let results = confirmed.unwrap_or_else(|error| vec![Err(error); batch.len()]);
 
         let duration = self.runtime.now().since(now);
@@ -231,33 +266,66 @@ impl Node {
 
         // The server may still have the grant, so a failed confirmation has an unknown outcome.
         for (then, confirmed) in callbacks.into_iter().zip(results) {
-            then(confirmed.map_err(Error::with_unknown_outcome));
+            if let Some(then) = then {
+                then(confirmed.map_err(Error::with_unknown_outcome));
+            }
         }
     }
 
     async fn write_and_wait(
-        &self,
-        conn: &Connection,
+        self: &Arc<Node>,
         batch: &[Unconfirmed],
+        callbacks: &mut [Option<OnConfirmed>],
         deadline: Instant,
     ) -> Result<BatchResults, Error> {
-        let timeout = deadline.since(self.runtime.now());
-        // The reply must arrive before the caller times out.
-        let timeout = timeout - (timeout / 4).min(MAX_REPLY_LATENCY);
+        let confirmation = batch[0].request.confirmation;
+        if confirmation == Confirmation::OnlineReplica {
+            let conn = self.driver_conn()?;
+            self.replicas
+                .wait_for_verdict(&self.runtime, deadline)
+                .await;
 
-        match batch[0].request.confirmation {
+            // Without a `WAIT`, the scripts need no connection of their own.
+            if self.check_verdict()? {
+                let written = conn.request(&write_commands(batch), self.runtime.now() + IO_TIMEOUT);
+                let (written, []) = self.split_replies(&conn, batch, written.await)?;
+                return Ok(written);
+            }
+        }
+
+        let opened = self.lazy_conn(ConnKind::Durability);
+        let conn = self.with_timeout(deadline, opened).await?;
+        let timeout = time_for_wait(deadline.since(self.runtime.now()));
+
+        match confirmation {
             Confirmation::OnlineReplica => {
-                self.wait_for_online_replica(conn, batch, timeout.min(MAX_REPLICA_LAG))
-                    .await
+                self.wait_for_online_replica(&conn, batch, callbacks).await
             }
             // Such a lock needs no confirmation.
             Confirmation::None => Ok(batch.iter().map(|_| Ok(Reply::Nil)).collect()),
             Confirmation::Replicas(required) => {
-                self.wait_for_replicas(conn, batch, required, timeout.min(MAX_REPLICA_LAG))
-                    .await
+                let timeout = timeout.min(MAX_REPLICA_LAG);
+                let confirmed = self.wait_for_replicas(&conn, batch, required, timeout);
+                self.with_timeout(deadline, confirmed).await
             }
-            Confirmation::Fsync => self.wait_for_disk(conn, batch, timeout).await,
+            Confirmation::Fsync => {
+                let confirmed = self.wait_for_disk(&conn, batch, timeout);
+                self.with_timeout(deadline, confirmed).await
+            }
         }
+    }
+
+    async fn with_timeout<T>(
+        &self,
+        deadline: Instant,
+        step: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let result = self.runtime.timeout_at(deadline + MAX_REPLY_DELAY, step);
+        result.await.unwrap_or_else(|| {
+            Err(Error::unavailable(
+                "the server did not confirm in time that the lock is durable",
+            ))
+        })
     }
 
     async fn wait_for_replicas(
@@ -300,116 +368,6 @@ impl Node {
             Ok(_) => Ok(written),
             Err(error) => Err(error.into_error(&self.target.space)),
         }
-    }
-
-    async fn wait_for_online_replica(
-        &self,
-        conn: &Connection,
-        batch: &[Unconfirmed],
-        timeout: Duration,
-    ) -> Result<BatchResults, Error> {
-        let deadline = self.runtime.now() + timeout + MAX_REPLY_DELAY;
-        let replicas = &self.confirmations.online_replicas;
-        let wait = |count: u64| conn.request(&[wait_cmd("WAIT", &[count], timeout)], deadline);
-
-        let mut commands = write_commands(batch);
-        commands.push(cmd("INFO").arg("replication").clone());
-
-        // Expect the replicas of the last confirmation. `WAIT 0` returns at once, and still shows
-        // whether the server allows the command.
-        let expects_replica = !replicas.locked().addresses().is_empty();
-        let written = conn.request(&commands, deadline);
-        let wait_reply = wait(expects_replica.into());
-        let (written, [info]) = self.split_replies(conn, batch, written.await)?;
-
-        let has_replica = self.update_online_replicas(info)?;
-        if expects_replica && !has_replica {
-            // The pending `WAIT` would block the next one.
-            conn.close();
-            return Ok(written);
-        }
-
-        let mut acked = self.read_wait_reply(wait_reply.await)?;
-        if !has_replica {
-            return Ok(written);
-        }
-        if acked == 0 && !expects_replica {
-            acked = self.read_wait_reply(wait(1).await)?;
-        }
-
-        let mut replicas = replicas.locked();
-        if acked > 0 {
-            replicas.on_acknowledged();
-            return Ok(written);
-        }
-
-        let error = Error::unavailable(format!(
-            "no replica of {:?} confirmed the lock in time: with replicas=auto, no lock is granted until {} responds, or the primary drops it after repl-timeout",
-            self.target.address,
-            replicas.addresses().join(" or ")
-        ));
-        if !batch.iter().all(Unconfirmed::is_discarded) {
-            replicas.silence = Some((self.runtime.now(), error.clone()));
-        }
-        Err(error)
-    }
-
-    /// Reads the reply to `INFO replication`. Returns true if a replica is online.
-    fn update_online_replicas(&self, info: Reply) -> Result<bool, Error> {
-        if matches!(info, Reply::Error(..)) {
-            return Err(self.auto_command_error(CommandError::rejected(info, "INFO")));
-        }
-        let (Some(connected), Reply::Bytes(text)) = (connected_replicas(&info), &info) else {
-            return Err(Error::unsupported(
-                "replicas=auto needs a server that reports its replicas in INFO replication: remove the option from the URL",
-            ));
-        };
-
-        let mut replicas = self.confirmations.online_replicas.locked();
-        replicas.silence = None;
-        replicas.update(
-            &String::from_utf8_lossy(text),
-            connected,
-            self.runtime.now(),
-        );
-        Ok(!replicas.addresses().is_empty())
-    }
-
-    /// Returns how many replicas have the write.
-    fn read_wait_reply(&self, values: Values) -> Result<i64, Error> {
-        match single_reply(values, "WAIT") {
-            Ok(Reply::Int(acked)) => Ok(acked),
-            Ok(other) => Err(CommandError::rejected(other, "WAIT").into_error(&self.target.space)),
-            Err(error) => Err(self.auto_command_error(error)),
-        }
-    }
-
-    /// Explains the failure of a command without which `replicas=auto` cannot work.
-    fn auto_command_error(&self, error: CommandError) -> Error {
-        let CommandError::Rejected { code, detail, name } = &error else {
-            return error.into_error(&self.target.space);
-        };
-
-        if code == "NOPERM" {
-            return Error::permission(format!(
-                "replicas=auto needs the command {name}, which this user may not run: add +wait +info to its ACL"
-            ));
-        }
-
-        let detail = detail.to_ascii_lowercase();
-        let phrases = [
-            "unknown command",
-            "unsupported",
-            "not supported",
-            "not allowed",
-        ];
-        if phrases.iter().any(|phrase| detail.contains(phrase)) {
-            return Error::unsupported(format!(
-                "replicas=auto needs the command {name}, which this server does not offer: remove the option from the URL"
-            ));
-        }
-
-        error.into_error(&self.target.space)
     }
 
     async fn wait_for_disk(
@@ -457,7 +415,7 @@ impl Node {
     }
 
     /// Returns the results of the writes, and the replies to the `N` commands after them.
-    fn split_replies<const N: usize>(
+    pub(super) fn split_replies<const N: usize>(
         &self,
         conn: &Connection,
         batch: &[Unconfirmed],
@@ -486,8 +444,13 @@ impl Node {
     }
 }
 
+/// The part of `remaining` that the server may wait, so that its reply arrives in time.
+fn time_for_wait(remaining: Duration) -> Duration {
+    remaining - (remaining / 4).min(MAX_REPLY_LATENCY)
+}
+
 /// Sends the scripts' source, since the server may not have them cached.
-fn write_commands(batch: &[Unconfirmed]) -> Vec<Cmd> {
+pub(super) fn write_commands(batch: &[Unconfirmed]) -> Vec<Cmd> {
     batch
         .iter()
         .flat_map(|item| &item.calls)
@@ -536,7 +499,7 @@ fn check_appendfsync(setting: &Reply, ttl: Duration) -> Result<(), Error> {
 }
 
 /// Builds `WAIT` or `WAITAOF`. The timeout is at least 1 ms, since zero means forever.
-fn wait_cmd(command: &str, counts: &[u64], timeout: Duration) -> Cmd {
+pub(crate) fn wait_cmd(command: &str, counts: &[u64], timeout: Duration) -> Cmd {
     let mut wait = cmd(command);
     wait.arg(counts)
         .arg(u64::try_from(timeout.as_millis()).unwrap_or(0).max(1));

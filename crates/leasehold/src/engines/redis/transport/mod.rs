@@ -1,6 +1,7 @@
 //! Connections to Redis: one server, Sentinel or a Cluster.
 
 pub(super) mod batch;
+mod candidates;
 pub(super) mod cluster;
 pub(super) mod config;
 pub(super) mod confirmations;
@@ -14,6 +15,8 @@ pub(super) mod handshake;
 pub(super) mod node;
 pub(super) mod online_replicas;
 pub(super) mod recovery;
+pub(super) mod replica_survey;
+mod replica_wait;
 mod request_queue;
 mod round_trip;
 pub(super) mod script;

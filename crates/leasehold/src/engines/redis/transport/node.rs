@@ -4,18 +4,22 @@
 //! without a hop to another thread. The driver's connection lives on the driver thread, which keeps
 //! running while that runtime is blocked or has shut down. Others are opened on demand.
 
+use super::candidates::CandidateSource;
 use super::config::{Address, Target};
 use super::confirmations::Confirmations;
 use super::connection::{Connection, DeadlineWatch};
 use super::handshake::{self, Handshake};
+use super::replica_survey::{ReplicaSurvey, Surveyor};
 use super::sentinel;
 use crate::error::{Error, ErrorCause, ErrorKind};
 use crate::net::dial;
 use crate::runtime::{CallerRuntime, Runtime, Unpoisoned};
 use futures_util::future::{Either, abortable, select};
-use leasehold_core::Instant;
+use leasehold_core::{Confirmation, Instant};
 use redis::cmd;
+use std::convert::Infallible;
 use std::fmt;
+use std::future::pending;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -25,6 +29,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The timeout of each handshake step, and of each request without a deadline of its own.
 pub(crate) const IO_TIMEOUT: Duration = Duration::from_secs(2);
+
+const MAX_FIRST_SURVEY_DELAY: Duration = Duration::from_millis(500);
 
 const MIN_BACKOFF: Duration = Duration::from_millis(25);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
@@ -78,6 +84,8 @@ pub(crate) struct Node {
     closed: CancellationToken,
     /// The durable locks that wait for the replicas or the disk.
     pub(crate) confirmations: Arc<Confirmations>,
+    /// Whether `replicas=auto` has a replica to wait for.
+    pub(crate) replicas: Arc<ReplicaSurvey>,
     /// Notified when the sentinels name a new primary.
     primary_moved: Arc<Notify>,
     watch: Arc<DeadlineWatch>,
@@ -154,6 +162,7 @@ impl Node {
             opening: tokio::sync::Mutex::default(),
             closed: CancellationToken::new(),
             confirmations: Arc::default(),
+            replicas: Arc::default(),
             primary_moved: Arc::default(),
         })
     }
@@ -178,6 +187,7 @@ impl Node {
         if let Address::Sentinel(sentinels) = &self.target.address {
             sentinels.failovers.wait_for_verdict(&self.runtime).await;
         }
+        self.wait_for_first_survey().await;
         Ok(())
     }
 
@@ -187,7 +197,50 @@ impl Node {
         if self.caller_runtime.is_some() {
             drop(self.spawn_connection(ConnKind::Caller, true));
         }
-        self.spawn_connection(ConnKind::Driver, true).await
+        self.spawn_connection(ConnKind::Driver, true).await?;
+        self.wait_for_first_survey().await;
+        Ok(())
+    }
+
+    /// A grant before the verdict would cost a confirmation, even without a replica.
+    async fn wait_for_first_survey(&self) {
+        if self.target.replicas == Confirmation::OnlineReplica && !self.target.read_only {
+            let deadline = self.runtime.now() + MAX_FIRST_SURVEY_DELAY;
+            self.replicas
+                .wait_for_verdict(&self.runtime, deadline)
+                .await;
+        }
+    }
+
+    /// Surveys the replicas for as long as the future lives, if `link` is the one for that.
+    fn survey_replicas(
+        &self,
+        kind: ConnKind,
+        link: &Link,
+    ) -> impl Future<Output = Infallible> + use<> {
+        let target = &self.target;
+        let surveyor = Surveyor {
+            runtime: self.runtime.clone(),
+            conn: Arc::clone(&link.connection),
+            candidates: match &target.address {
+                Address::Sentinel(sentinels) => {
+                    CandidateSource::Sentinels(Arc::clone(sentinels), link.server.clone())
+                }
+                _ if target.in_cluster => CandidateSource::Cluster,
+                _ => CandidateSource::Primary,
+            },
+            is_explicit: target.names_replicas,
+            is_monitor: target.read_only,
+        };
+        let is_needed = kind == ConnKind::Driver && target.replicas == Confirmation::OnlineReplica;
+        let replicas = Arc::clone(&self.replicas);
+
+        async move {
+            if !is_needed {
+                return pending().await;
+            }
+            replicas.run(surveyor).await
+        }
     }
 
     fn spawn_watchers(self: &Arc<Node>) {
@@ -575,6 +628,7 @@ async fn maintain_connection(
             Ok((link, handshake)) => {
                 failures = 0;
                 let connection = Arc::clone(&link.connection);
+                let surveys = node.survey_replicas(kind, &link);
                 node.install(kind, link);
 
                 if kind == ConnKind::Driver {
@@ -589,8 +643,16 @@ async fn maintain_connection(
 
                 // This wait lasts as long as the connection, and must not keep the node alive.
                 let topology_stale = Arc::clone(&node.topology_stale);
+                let replicas = Arc::clone(&node.replicas);
                 drop(node);
-                select(pin!(connection.closed()), pin!(closed.cancelled())).await;
+                let ended = async {
+                    drop(select(pin!(connection.closed()), pin!(closed.cancelled())).await)
+                };
+                select(pin!(ended), pin!(surveys)).await;
+
+                if kind == ConnKind::Driver {
+                    replicas.discard_verdict();
+                }
                 topology_stale.notify_one();
             }
             Err(ConnectFailure::RuntimeEnded) => return,

@@ -1,6 +1,5 @@
-//! Decides from `INFO replication` whether a primary has a replica for which `replicas=auto` waits.
+//! Reads from `INFO replication` which replicas of a primary are online, and which still sync.
 
-use crate::error::Error;
 use leasehold_core::Instant;
 use std::time::Duration;
 
@@ -21,21 +20,33 @@ const SYNC_STATES: [&str; 6] = [
 const LOADING_DETECTION_DELAY: Duration = Duration::from_secs(3);
 
 /// After a longer gap between two readings, a replica may have come into sync and been replaced by
-/// a new one at the same address. A waiter's retries are closer together than this.
+/// a new one at the same address. Surveys are closer together than this while a claim waits.
 const MAX_READING_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The most seconds since the last sign of life of a replica that counts as loading, and not hung.
 const MAX_LOADING_LAG_SECS: u64 = 1;
 
-/// What a client has learnt about the replicas of one server.
+/// A replica acknowledges each second. One that was silent for longer than this counts as hung.
+const MAX_RESPONDING_LAG_SECS: u64 = 2;
+
+/// The replicas that a primary lists. A follower without a port is a tool, and is left out.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Replicas {
+    /// The addresses of those that are in sync, or were when they last responded.
+    pub(crate) online: Vec<String>,
+    /// How many are in a full synchronization.
+    pub(crate) syncing: usize,
+    /// True if an online one has just sent a sign of life.
+    pub(crate) is_responding: bool,
+    /// True if an online one has ever acknowledged a write.
+    pub(crate) has_acknowledged: bool,
+}
+
+/// What a client remembers between two readings, to recognize a replica that loads its snapshot.
 #[derive(Default)]
 pub(crate) struct OnlineReplicas {
-    /// The addresses of those that were online at the last confirmation.
-    addresses: Vec<String>,
     /// Set while no replica has acknowledged anything, although some are called online.
     unacknowledged: Option<Unacknowledged>,
-    /// When the last confirmation failed because they were silent, and its error.
-    pub(super) silence: Option<(Instant, Error)>,
 }
 
 /// A series of readings in which the same replicas had acknowledged nothing.
@@ -46,24 +57,36 @@ struct Unacknowledged {
 }
 
 impl OnlineReplicas {
-    pub(crate) fn addresses(&self) -> &[String] {
-        &self.addresses
-    }
-
-    /// Takes in the text of `INFO replication`, which lists `connected` replicas. The server must
-    /// have executed a write just before.
-    pub(super) fn update(&mut self, info: &str, connected: u32, now: Instant) {
-        let mut lines: Vec<Option<&str>> = (0..connected).map(|i| replica_line(info, i)).collect();
+    /// Reads the text of `INFO replication`.
+    pub(crate) fn update(&mut self, info: &str, now: Instant) -> Replicas {
+        let field = |name| info.lines().find_map(|line| line.strip_prefix(name));
+        let connected = field("connected_slaves:").and_then(|count| count.trim().parse().ok());
+        let mut lines: Vec<Option<&str>> = (0..connected.unwrap_or(0u16))
+            .map(|index| replica_line(info, index))
+            .filter(|line| number(*line, "port") != Some(0))
+            .collect();
+        let count = lines.len();
         lines.retain(|line| !line.is_some_and(awaits_snapshot));
 
-        let has_no_ack = |line: &Option<&str>| number(*line, "offset") == Some(0);
-        if lines.is_empty() || !lines.iter().all(has_no_ack) {
+        // Before the primary's first write, there is nothing to acknowledge.
+        let has_written = field("master_repl_offset:").is_none_or(|offset| offset.trim() != "0");
+        let has_no_ack = |line: &Option<&str>| has_written && number(*line, "offset") == Some(0);
+        let has_acknowledged = !lines.iter().all(has_no_ack);
+        if lines.is_empty() || has_acknowledged {
             self.unacknowledged = None;
         } else if self.record_unacknowledged(&lines, now) >= LOADING_DETECTION_DELAY {
             lines.retain(|line| number(*line, "lag").is_none_or(|lag| lag > MAX_LOADING_LAG_SECS));
         }
 
-        self.addresses = lines.into_iter().map(address).collect();
+        let is_responding = |line: &Option<&str>| {
+            number(*line, "lag").is_none_or(|lag| lag <= MAX_RESPONDING_LAG_SECS)
+        };
+        Replicas {
+            syncing: count - lines.len(),
+            is_responding: lines.iter().any(is_responding),
+            has_acknowledged,
+            online: lines.into_iter().map(address).collect(),
+        }
     }
 
     /// Returns for how long these replicas have been seen to acknowledge nothing.
@@ -84,15 +107,10 @@ impl OnlineReplicas {
         });
         now.since(first_read_at)
     }
-
-    /// Records that a replica has acknowledged a write.
-    pub(super) fn on_acknowledged(&mut self) {
-        self.unacknowledged = None;
-    }
 }
 
 /// Returns `None` if the server counts a replica without describing it.
-fn replica_line(info: &str, index: u32) -> Option<&str> {
+fn replica_line(info: &str, index: u16) -> Option<&str> {
     let key = format!("slave{index}:");
     info.lines().find_map(|line| line.strip_prefix(&key))
 }
@@ -128,9 +146,8 @@ mod tests {
     const START: Instant = Instant::from_nanos(0);
 
     fn count_online(replicas: &mut OnlineReplicas, fields: &str, now: Instant) -> usize {
-        let info = format!("role:master\r\nslave0:ip=h,port=1,{fields}\r\n");
-        replicas.update(&info, 1, now);
-        replicas.addresses().len()
+        let info = format!("connected_slaves:1\r\nslave0:ip=h,port=1,{fields}\r\n");
+        replicas.update(&info, now).online.len()
     }
 
     #[test]
@@ -152,11 +169,18 @@ mod tests {
 
     #[test]
     fn replica_that_is_only_counted_is_online() {
-        let mut replicas = OnlineReplicas::default();
+        let replicas = OnlineReplicas::default().update("connected_slaves:1\r\n", START);
 
-        replicas.update("role:master\r\nconnected_slaves:1\r\n", 1, START);
+        assert_eq!((replicas.online.len(), replicas.is_responding), (1, true));
+    }
 
-        assert_eq!(replicas.addresses().len(), 1);
+    #[test]
+    fn follower_without_port_is_no_replica() {
+        let info = "connected_slaves:1\r\nslave0:ip=h,port=0,state=online,offset=9,lag=0\r\n";
+
+        let replicas = OnlineReplicas::default().update(info, START);
+
+        assert_eq!((replicas.online.len(), replicas.syncing), (0, 0));
     }
 
     #[test]
@@ -165,9 +189,9 @@ mod tests {
         for (port, idle_secs) in [(1, 3600), (2, 1)] {
             let mut replicas = OnlineReplicas::default();
             let at = |secs| START + Duration::from_secs(secs);
-            let earlier = format!("slave0:ip=h,port={port},{fresh}\r\n");
-            (0..=5).for_each(|secs| replicas.update(&earlier, 1, at(secs)));
-            assert!(replicas.addresses().is_empty());
+            let earlier = format!("connected_slaves:1\r\nslave0:ip=h,port={port},{fresh}\r\n");
+            let readings = [0, 1, 2, 3, 4, 5].map(|secs| replicas.update(&earlier, at(secs)));
+            assert!(readings[5].online.is_empty());
 
             let counts = [0, 1, 2, 3]
                 .map(|secs| count_online(&mut replicas, fresh, at(5 + idle_secs + secs)));

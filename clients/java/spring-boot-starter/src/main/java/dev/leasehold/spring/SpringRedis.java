@@ -223,7 +223,7 @@ final class SpringRedis {
         warnOfIgnored(setting, "have the prefix \"" + DEFAULT_KEY_PREFIX + "\"");
       }
       if (name.equals("replicas") && text("leasehold.replicas").isEmpty()) {
-        warnings.add(setting + " is ignored, so no lock waits: set leasehold.replicas instead");
+        warnings.add(setting + " is ignored: set leasehold.replicas instead");
       }
       if ((name.equals("db") || name.equals("database")) && isOtherDatabase(value, database)) {
         warnOfIgnored(setting, inDatabase);
