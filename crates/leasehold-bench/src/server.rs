@@ -13,7 +13,11 @@ pub struct Server {
 impl Server {
     /// Starts a server, and waits until it responds.
     pub fn start() -> Result<Server, Error> {
-        let process = RedisServer::start();
+        Server::start_with(&[])
+    }
+
+    pub fn start_with(options: &[&str]) -> Result<Server, Error> {
+        let process = RedisServer::start_with(options);
         let control = redis::Client::open(process.plain_url())?.get_connection()?;
         Ok(Server { process, control })
     }

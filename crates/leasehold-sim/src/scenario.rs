@@ -44,6 +44,8 @@ pub struct Scenario {
     pub has_auto_replicas: bool,
     /// False if the URL of Redis has `recovery=off`.
     pub has_recovery: bool,
+    /// True if Redis evicts each lock before every command that names it.
+    pub evicts_locks: bool,
     /// The clients' hosts.
     pub hosts: Vec<Host>,
     /// The jobs, each of which runs in its own task.
@@ -272,6 +274,7 @@ impl Scenario {
             keeps_handles: false,
             has_auto_replicas: false,
             has_recovery: true,
+            evicts_locks: false,
             aimed_faults: Vec::new(),
             batch_interruption: None,
             interventions,

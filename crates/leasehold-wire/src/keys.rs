@@ -173,6 +173,11 @@ impl Space {
         }
     }
 
+    /// The hash with the [copy](crate::copies) of a lock.
+    pub fn copies(&self, name: &ResourceName) -> String {
+        format!("{}\u{1}copies{}", self.prefix, slot_tag(self.slot_of(name)))
+    }
+
     /// The sorted set of clients.
     pub fn clients(&self) -> String {
         format!("{}\u{1}clients{}", self.prefix, self.registry_tag())

@@ -11,6 +11,7 @@
 
 mod call;
 mod cluster;
+pub mod copies;
 mod keys;
 pub mod probe;
 pub mod quorum;

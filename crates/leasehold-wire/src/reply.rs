@@ -322,7 +322,7 @@ fn parse_lock_state(items: &[Reply]) -> Option<LockState> {
     Some(to_lock_state(value, *left_ms))
 }
 
-fn to_lock_state(value: &[u8], left_ms: i64) -> LockState {
+pub(crate) fn to_lock_state(value: &[u8], left_ms: i64) -> LockState {
     // An empty value is a foreign client's, unless `PTTL` returned -2 for a missing key.
     let record = if value.is_empty() && left_ms != -2 {
         Record::Foreign(Vec::new())

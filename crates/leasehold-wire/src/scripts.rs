@@ -83,39 +83,67 @@ pub struct Script {
     pub name: &'static str,
     /// The source text that is sent to the server.
     pub source: &'static str,
+    /// The variant that keeps [copies](crate::copies), if the script writes locks.
+    pub with_copies: Option<&'static Script>,
 }
 
 /// Redis scripts cannot import each other, so shared fragments are put in front of each script.
-macro_rules! script {
+macro_rules! source {
     ($name:literal $(, after $($fragment:literal),+)?) => {
+        concat!(
+            $($(include_str!(concat!("lua/", $fragment, ".lua")), "\n",)+)?
+            include_str!(concat!("lua/", $name, ".lua"))
+        )
+    };
+}
+
+macro_rules! script {
+    ($name:literal $($fragments:tt)*) => {
         Script {
             name: $name,
-            source: concat!(
-                $($(include_str!(concat!("lua/", $fragment, ".lua")), "\n",)+)?
-                include_str!(concat!("lua/", $name, ".lua"))
-            ),
+            source: source!($name $($fragments)*),
+            with_copies: None,
         }
     };
 }
 
-pub(crate) static CLAIM: Script = script!("claim", after "value", "counter", "queue");
-pub(crate) static RELEASE: Script = script!("release", after "value", "counter", "queue");
+macro_rules! lock_script {
+    ($name:literal $($fragments:tt)*) => {
+        Script {
+            with_copies: Some(&Script {
+                name: concat!($name, " with copies"),
+                source: concat!(
+                    source!("copies"),
+                    "return with_copies(function(redis)\n",
+                    source!($name $($fragments)*),
+                    "end)\n"
+                ),
+                with_copies: None,
+            }),
+            ..script!($name $($fragments)*)
+        }
+    };
+}
+
+pub(crate) static CLAIM: Script = lock_script!("claim", after "value", "counter", "queue");
+pub(crate) static RELEASE: Script = lock_script!("release", after "value", "counter", "queue");
 pub(crate) static RELEASE_BATCH: Script = script!("release_batch");
-pub(crate) static RENEW: Script = script!("renew", after "value");
+pub(crate) static RENEW: Script = lock_script!("renew", after "value");
 pub(crate) static RENEW_BATCH: Script = script!("renew_batch");
 pub(crate) static RAISE: Script = script!("raise", after "counter");
 pub(crate) static RECOVERY_OPEN: Script = script!("recovery_open", after "counter", "recovery");
 pub(crate) static RECOVERY_CLOSE: Script = script!("recovery_close", after "counter", "recovery");
-pub(crate) static RESTORE: Script = script!("restore", after "value", "counter", "recovery");
+pub(crate) static RESTORE: Script = lock_script!("restore", after "value", "counter", "recovery");
 pub(crate) static INSPECT: Script = script!("inspect");
 pub(crate) static REGISTRY: Script = script!("registry");
 pub(crate) static DETACH: Script = script!("detach");
 pub(crate) static FORGET: Script = script!("forget");
 pub(crate) static RECORD_CREATE: Script =
-    script!("record_create", after "value", "counter", "record", "record_new");
+    lock_script!("record_create", after "value", "counter", "record", "record_new");
 pub(crate) static RECORD_EDIT: Script =
-    script!("record_edit", after "value", "counter", "record", "record_new");
-pub(crate) static RECORD_SWAP: Script = script!("record_swap", after "value", "counter", "record");
+    lock_script!("record_edit", after "value", "counter", "record", "record_new");
+pub(crate) static RECORD_SWAP: Script =
+    lock_script!("record_swap", after "value", "counter", "record");
 pub(crate) static QUORUM_VOTE: Script = script!("quorum_vote", after "value");
 pub(crate) static QUORUM_RELEASE: Script = script!("quorum_release", after "value");
 pub(crate) static QUORUM_RENEW: Script = script!("quorum_renew", after "value");

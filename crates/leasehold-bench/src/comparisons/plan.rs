@@ -125,6 +125,7 @@ pub fn on_page() -> Vec<Comparison> {
         client(Language::Node, [Some(0.5), Some(1.2), Some(2.0)]),
         client(Language::Go, [None; 3]),
         drop_in(),
+        with_eviction(),
         // Advisory locks write nothing, whereas each of our holds logs and flushes two updates.
         durable(Store::Postgres, AdvisoryLock, Some(0.5)),
         durable(Store::Mariadb, GetLock, None),
@@ -297,6 +298,24 @@ fn drop_in() -> Comparison {
             &[Contender::Library],
             &cases,
         )
+    }
+}
+
+fn with_eviction() -> Comparison {
+    let across_network = |case: Case| Case {
+        delay: Some(CLIENT_DELAY),
+        ..case
+    };
+    let cases = [
+        Case::own_locks(1),
+        Case::own_locks(MAX_LOCKS).min_ratio(Some(1.0)),
+        Case::one_lock(1, 16),
+    ];
+    Comparison {
+        name: "eviction/python".into(),
+        commits: Commits::Evictable,
+        cases: cases.map(across_network).into(),
+        ..client(Language::Python, [None; 3])
     }
 }
 

@@ -13,6 +13,9 @@ use serde::{Deserialize, Serialize};
 use std::any::Any;
 use std::time::Duration;
 
+/// The usual settings of a managed Redis.
+const EVICTION_OPTIONS: [&str; 4] = ["--maxmemory", "1gb", "--maxmemory-policy", "volatile-lru"];
+
 /// The round trip from a Redis primary to its replica.
 const REPLICA_DELAY: Duration = Duration::from_millis(1);
 
@@ -33,6 +36,8 @@ pub enum Commits {
     Slow,
     /// Acknowledged by one replica. Only on Redis.
     Replicated,
+    /// Like `Buffered`, on a server that may evict keys. Only on Redis.
+    Evictable,
 }
 
 /// A server, which is killed on drop.
@@ -63,7 +68,8 @@ impl Store {
         );
         match self {
             Store::Redis if commits == Commits::Replicated => start_redis_with_replica(),
-            Store::Redis => start_redis(),
+            Store::Redis if commits == Commits::Evictable => start_redis(&EVICTION_OPTIONS),
+            Store::Redis => start_redis(&[]),
             Store::Postgres => Ok(start_postgres(commits, &lock_table)),
             Store::Mariadb => Ok(start_mariadb(commits, &lock_table)),
             Store::Etcd => Ok(start_etcd(commits)),
@@ -71,8 +77,8 @@ impl Store {
     }
 }
 
-fn start_redis() -> Result<RunningStore, Error> {
-    let mut server = Server::start()?;
+fn start_redis(options: &[&str]) -> Result<RunningStore, Error> {
+    let mut server = Server::start_with(options)?;
     Ok(RunningStore {
         url: server.url(),
         port: server.port(),
@@ -83,7 +89,7 @@ fn start_redis() -> Result<RunningStore, Error> {
 }
 
 fn start_redis_with_replica() -> Result<RunningStore, Error> {
-    let primary = start_redis()?;
+    let primary = start_redis(&[])?;
     let link = DelayProxy::start(primary.port, REPLICA_DELAY)?;
     let link_port = link.port().to_string();
     let replica = RedisServer::start_with(&["--replicaof", "127.0.0.1", &link_port]);

@@ -71,6 +71,7 @@ fn render(template: &str, all: &[Measurement]) -> String {
         ("{replicated}", shared_table(&named(all, "replicated/"))),
         ("{clients}", client_table(&named(all, "clients/"))),
         ("{drop_in}", client_table(&named(all, "drop-in/"))),
+        ("{eviction}", client_table(&named(all, "eviction/"))),
         ("{durable}", durable_table(&named(all, "durable/"))),
         (
             "{rounds}",

@@ -52,6 +52,7 @@ impl Deployment {
                     is_asking,
                     written_keys: Vec::new(),
                 };
+                self.evict_locks(&mut call, args);
                 let reply = self.execute_data(&mut call, args);
                 if let Some(offset) = self.replicate(id, call.written_keys) {
                     self.session(session).offset = offset;
@@ -101,6 +102,11 @@ impl Deployment {
         } else {
             "replica"
         };
+        let memory = if self.evicts_locks {
+            "maxmemory:1\r\nmaxmemory_policy:volatile-lru\r\nevicted_keys:1"
+        } else {
+            "maxmemory:0\r\nmaxmemory_policy:noeviction"
+        };
         Some(match (args, &self.slots) {
             (["HELLO", "3"], slots) => {
                 let mode = if slots.is_some() {
@@ -116,8 +122,8 @@ impl Deployment {
             }
             (["ROLE"], _) => Resp::List(vec![bulk(role)]),
             (["INFO", ..], _) => bulk(format_args!(
-                "redis_version:{version}\r\nrun_id:{:02x}{:02x}{:04x}{}\r\nmaxmemory:0\r\n\
-                 maxmemory_policy:noeviction\r\nconnected_slaves:{}\r\n{}\
+                "redis_version:{version}\r\nrun_id:{:02x}{:02x}{:04x}{}\r\n{memory}\r\n\
+                 connected_slaves:{}\r\n{}\
                  uptime_in_seconds:{}\r\ncmdstat_flushdb:calls={}\r\nsecond_repl_offset:{}\r\n",
                 id.shard,
                 id.index,
@@ -142,6 +148,19 @@ impl Deployment {
             (["CLUSTER", "SLOTS"], Some(slots)) => self.slot_ranges(id, slots),
             _ => return None,
         })
+    }
+
+    /// Evicts a lock just before each command that names it, which is the worst moment.
+    fn evict_locks(&mut self, call: &mut CallContext, args: &[String]) {
+        if !self.evicts_locks || !self.server(call.server).accepts_writes {
+            return;
+        }
+
+        for lock in keys(args).iter().filter(|key| !key.contains('\u{1}')) {
+            if self.server_mut(call.server).keys.0.remove(lock).is_some() {
+                call.written_keys.push(lock.clone());
+            }
+        }
     }
 
     fn load_script(&mut self, id: ServerId, source: &str) -> String {

@@ -12,9 +12,9 @@ const WRITE_COMMANDS: [&str; 16] = [
     "APPEND", "DEL", "DELEX", "HDEL", "HSET", "INCR", "INCRBY", "LREM", "PERSIST", "PEXPIRE",
     "PEXPIREAT", "RPUSH", "SET", "ZADD", "ZREM", "ZREMRANGEBYSCORE",
 ];
-const READ_COMMANDS: [&str; 12] = [
+const READ_COMMANDS: [&str; 13] = [
     "EXISTS", "GET", "HEXISTS", "HGET", "HGETALL", "HLEN", "HMGET", "LINDEX", "LRANGE", "PTTL",
-    "ZRANGE", "ZSCORE",
+    "HSCAN", "ZRANGE", "ZSCORE",
 ];
 
 #[derive(Clone, Debug, Default)]
@@ -246,6 +246,7 @@ fn exec_hash(name: &str, args: &[&str], hash: &mut BTreeMap<String, String>) -> 
         ("HGET", [field]) => get(field),
         ("HMGET", fields) => Resp::List(fields.iter().map(get).collect()),
         ("HGETALL", []) => Resp::List(hash.iter().flat_map(|(a, b)| [bulk(a), bulk(b)]).collect()),
+        ("HSCAN", [_, "COUNT", _]) => Resp::List(vec![bulk(0), exec_hash("HGETALL", &[], hash)?]),
         ("HDEL", [field]) => Resp::Int(hash.remove(*field).is_some().into()),
         ("HEXISTS", [field]) => Resp::Int(hash.contains_key(*field).into()),
         ("HLEN", []) => Resp::Int(hash.len() as i64),

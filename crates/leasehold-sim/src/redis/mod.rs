@@ -70,6 +70,8 @@ struct Deployment {
     slots: Option<Slots>,
     /// True for Redis 8.4, which releases an uncontended lock without a script.
     has_delex: bool,
+    /// See [`Scenario::evicts_locks`].
+    evicts_locks: bool,
     run_id_suffix: String,
     /// See [`Scenario::batch_interruption`]. `None` once it has happened.
     batch_interruption: Option<Duration>,
@@ -99,6 +101,7 @@ pub(crate) fn start(scenario: &Scenario) {
             .collect(),
         slots: (scenario.store == StoreKind::Cluster).then(Slots::default),
         has_delex: scenario.seed % 2 == 1,
+        evicts_locks: scenario.evicts_locks,
         run_id_suffix: scenario.run_id_suffix.clone(),
         batch_interruption: scenario.batch_interruption,
         control: scenario.control,
@@ -135,12 +138,9 @@ pub(crate) fn delete_lock(name: &str) {
 pub(crate) fn lease_ends(name: &str, claim: ClaimId) -> Vec<Duration> {
     with(|redis| {
         let end_on = |shard| {
-            let entry = redis
-                .server(redis.primary(shard))
-                .keys
-                .get(&lock_key(name), wall_clock());
-            entry
-                .and_then(|entry| lease_in_entry(entry, claim))
+            let keys = &redis.server(redis.primary(shard)).keys;
+            lock_or_copy(keys, &lock_key(name))
+                .and_then(|entry| lease_in_entry(&entry, claim))
                 .max(redis.silent_until(shard))
         };
 
@@ -227,11 +227,30 @@ pub(crate) fn replicated_lease_end(name: &str, claim: ClaimId) -> Option<Duratio
         let entries = redis
             .shards
             .iter_mut()
-            .filter_map(|shard| shard.sync_replicas().0.get(&lock_key(name)));
+            .filter_map(|shard| lock_or_copy(shard.sync_replicas(), &lock_key(name)));
         entries
-            .filter_map(|entry| lease_in_entry(entry, claim))
+            .filter_map(|entry| lease_in_entry(&entry, claim))
             .max()
     })
+}
+
+/// Returns a lock's key, or what a script would restore after its eviction.
+fn lock_or_copy(keys: &Keyspace, lock: &str) -> Option<Entry> {
+    let restore = |(key, entry): (&String, &Entry)| {
+        let (Data::Hash(copies), true) = (&entry.data, key.contains("copies")) else {
+            return None;
+        };
+        let (end_ms, marked) = copies.get(lock)?.split_once(' ')?;
+        Some(Entry {
+            data: Data::Text(marked.split_once(' ')?.1.to_owned()),
+            expires_ms: Some(end_ms.parse().ok()?),
+        })
+    };
+    keys.0
+        .get(lock)
+        .cloned()
+        .or_else(|| keys.0.iter().find_map(restore))
+        .filter(|entry| entry.expires_ms >= Some(wall_clock().as_millis() as i64))
 }
 
 /// Parses a lock's value, whose formats `scripts.rs` in `leasehold-wire` describes.

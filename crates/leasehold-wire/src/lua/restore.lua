@@ -57,9 +57,9 @@ end
 
 local function restore_mutex(lock, hold, old, is_latest)
   if old.holder == hold.claim then
-    -- The store may have lost renewals.
-    local is_short = call('PTTL', lock) < tonumber(hold.left_ms)
-    if is_short and old.mark ~= COOLDOWN then call('PEXPIRE', lock, hold.left_ms) end
+    -- The store may have lost renewals, or the lock's copy, which only a write brings back.
+    local left_ms = math.max(call('PTTL', lock), tonumber(hold.left_ms))
+    if old.mark ~= COOLDOWN then call('PEXPIRE', lock, text(left_ms)) end
     return old.mark == ACTIVE and KEPT or LOST
   end
   if not is_latest and not old.is_free then return nil end

@@ -68,12 +68,18 @@ fn eviction_persistence_and_each_acl_gap_have_remedies() {
         env.server.query(&format!("ACL SETUSER app -{permission}"));
         let report = env.report_as("app:pw");
         assert_eq!(report.code, 2);
+        // A client that cannot see the policy keeps no copies.
+        let eviction = if *permission == "info" {
+            "danger"
+        } else {
+            "warning"
+        };
         assert_eq!(
             (
                 report.severity("redis.eviction"),
                 report.severity("redis.persistence")
             ),
-            ("danger", "danger")
+            (eviction, "danger")
         );
         assert!(
             report

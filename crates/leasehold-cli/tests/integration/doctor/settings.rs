@@ -1,23 +1,26 @@
 //! The checks of `leasehold doctor` for a Redis server's memory, persistence and commands.
 
-use super::{HEALTHY_CONFIG, TestEnv, run_remedy};
+use super::{HEALTHY_CONFIG, Report, TestEnv, doctor_at, run_remedy};
 use crate::support::wait_for;
 use std::fs;
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn volatile_policy_is_danger_only_with_memory_limit() {
+fn volatile_policy_is_danger_only_without_copies() {
     let env = TestEnv::new(&HEALTHY_CONFIG);
+    let without_copies = || Report::parse(&doctor_at(&env.dir, &env.server.url(), &["--json"]));
     env.server.query("CONFIG SET maxmemory-policy volatile-ttl");
-
-    let unlimited = env.report();
-    assert_eq!(
-        (unlimited.code, unlimited.problems()),
-        (1, vec!["redis.eviction"])
-    );
+    assert_eq!(without_copies().severity("redis.eviction"), "warning");
 
     env.server.query("CONFIG SET maxmemory 50mb");
     let report = env.report();
+    assert_eq!(
+        (report.code, report.severity("redis.eviction")),
+        (0, "note")
+    );
+    assert!(report.remedy("redis.eviction").ends_with("noeviction"));
+
+    let report = without_copies();
     assert_eq!(
         (report.code, report.severity("redis.eviction")),
         (2, "danger")
@@ -133,7 +136,7 @@ fn checks_use_info_if_config_is_disabled() {
             report.severity("redis.view"),
             report.severity("redis.eviction")
         ),
-        ("note", "danger")
+        ("note", "warning")
     );
     assert_eq!(report.severity("redis.persistence"), "warning");
     assert!(

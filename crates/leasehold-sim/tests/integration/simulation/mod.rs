@@ -7,6 +7,7 @@ mod busy;
 mod controls;
 mod disconnected_waiters;
 mod edits;
+mod eviction;
 mod floods;
 mod generated_overloads;
 mod hot_lock;

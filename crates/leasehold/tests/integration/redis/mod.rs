@@ -5,6 +5,7 @@ mod batches;
 mod cleanup;
 mod connections;
 mod data_loss;
+mod eviction;
 mod faults;
 mod foreign_keys;
 mod list;

@@ -50,7 +50,17 @@ fn check_eviction(server: &Server) -> Option<Finding> {
     } else {
         "any key may be evicted"
     };
-    let finding = if limit == 0 {
+    // Clients see the policy only in `INFO`.
+    let has_copies =
+        server.info("maxmemory_policy").is_some() && server.target.survives_eviction(policy);
+    let finding = if has_copies && (limit == 0 || policy.starts_with("volatile")) {
+        Finding::note(id, "locks are slower on a server that evicts keys", detail)
+            .means("with a maxmemory, each lock needs a script and a copy, from which it is restored after an eviction")
+    } else if has_copies {
+        Finding::warning(id, "the server may evict the copies of its locks", detail).means(
+            "grants then pause while running holders restore their locks, and reservations and cooldowns can be lost",
+        )
+    } else if limit == 0 {
         Finding::warning(id, "the server would evict locks if it had a maxmemory", detail).means(
             format!(
                 "nothing at present; with a maxmemory set, two may hold the lock after an eviction: {scope}"

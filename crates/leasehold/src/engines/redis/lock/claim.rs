@@ -72,7 +72,11 @@ impl Locks {
         // reorders a pipeline could draw the token before the `SET`.
         if options.first && !contended && conn.features().keeps_order {
             self.with_early_confirmation(request, |request, early| {
-                self.claim_natively(request, conn, early)
+                if !self.keeps_copies(&request.resource) {
+                    return self.claim_natively(request, conn, early);
+                }
+                let script = self.claim_script(request, options, conn);
+                self.run(Script { early, ..script }, SendKind::First, false);
             });
         } else {
             self.claim_by_script(request, options, conn, SendKind::First);
@@ -200,6 +204,16 @@ impl Locks {
         conn: Arc<Connection>,
         kind: SendKind,
     ) {
+        let by_source = false;
+        self.run(self.claim_script(request, options, conn), kind, by_source);
+    }
+
+    fn claim_script(
+        self: &Arc<Locks>,
+        request: Request,
+        options: ClaimOptions,
+        conn: Arc<Connection>,
+    ) -> Script {
         // A waiter must know whether the server will notify it, or whether it has to poll.
         if options.wait {
             self.probe_publish(&conn, &request.resource);
@@ -224,9 +238,7 @@ impl Locks {
                 call.with_queue_limit(restriction.turn_limit(request.operation).max(harmless_len));
         }
 
-        let script = Script::new(request, conn, call, on_claim_reply);
-        let by_source = false;
-        self.run(script, kind, by_source);
+        Script::new(request, conn, call, on_claim_reply)
     }
 
     /// Handles a grant. `token` is `None` if the store may have issued it before, because it has
@@ -320,6 +332,7 @@ impl Locks {
                             keep: Duration::ZERO,
                         },
                     );
+                    let call = locks.with_copies(&request.resource, call);
                     let released = locks.eval(&conn, &call, request.deadline).await;
 
                     let error = raised.err().unwrap_or_else(|| {
@@ -420,7 +433,7 @@ fn on_claim_reply(locks: &Arc<Locks>, script: Script, reply: Result<WireReply, C
         Ok(ClaimOutcome::Granted { counter, spare }) => {
             let resource = &script.request.resource;
             let token = locks.accept_tokens(resource, counter, 1 + spare, script.seen_token);
-            return locks.on_granted(script.request, script.conn, token, spare, None);
+            return locks.on_granted(script.request, script.conn, token, spare, script.early);
         }
 
         // A semaphore or a read-write lock is using this name.

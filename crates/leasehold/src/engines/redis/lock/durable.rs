@@ -115,7 +115,7 @@ impl Locks {
             Ok(node) => {
                 let calls = calls
                     .into_iter()
-                    .map(|call| self.declare_keys(call))
+                    .map(|call| self.with_copies_for(&request, self.declare_keys(call)))
                     .collect();
                 let on_done = self.refresh_slots_on_error(on_done);
                 let is_patient = self.patience_of(request.clone());

@@ -4,7 +4,7 @@
 //! entry outlive their claims and have no expiry of their own, and a busy client keeps its registry
 //! alive forever. So a background task removes them.
 
-use super::inspect::{LockSnapshot, MAX_CONCURRENCY, read_lock};
+use super::inspect::{LockSnapshot, MAX_CONCURRENCY};
 use super::locks::Locks;
 use super::{permits, registry};
 use crate::engine::{Operation, Request};
@@ -147,12 +147,7 @@ async fn has_ended(locks: &Locks, claim: ClaimId, expiry: &Expiry) -> bool {
         return false;
     };
 
-    let read = read_lock(
-        locks,
-        &conn,
-        locks.space.keys(resource),
-        locks.runtime.now() + IO_TIMEOUT,
-    );
+    let read = locks.read_lock_or_copy(&conn, resource, locks.runtime.now() + IO_TIMEOUT);
     let Ok(LockSnapshot { view, .. }) = read.await else {
         return false;
     };

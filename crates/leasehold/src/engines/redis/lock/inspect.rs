@@ -58,6 +58,8 @@ impl Registry {
 pub(crate) struct LockSnapshot {
     pub(crate) view: LockView,
     pub(crate) has_more_waiters: bool,
+    /// True if the lock's copy shows that its holder is detached.
+    pub(crate) is_detached: bool,
 }
 
 impl LockSnapshot {
@@ -65,6 +67,7 @@ impl LockSnapshot {
         Ok(LockSnapshot {
             view: LockView::read(reply)?,
             has_more_waiters: LockView::is_truncated(reply),
+            is_detached: false,
         })
     }
 }
@@ -80,7 +83,7 @@ pub(crate) async fn inspect_lock(
         .driver_conn()?;
 
     let read = async {
-        let snapshot = read_lock(locks, &conn, locks.space.keys(&resource), deadline).await?;
+        let snapshot = locks.read_lock_or_copy(&conn, &resource, deadline).await?;
         let view = &snapshot.view;
         let claims = view
             .holder
@@ -130,8 +133,9 @@ pub(crate) async fn list_locks(
                 .node_for(locks.slot(&resource))?
                 .read_connection()
                 .await?;
-            let keys = locks.space.keys(&resource);
-            let view = read_lock(locks, &conn, keys, runtime.now() + timeout).await;
+            let view = locks
+                .read_lock_or_copy(&conn, &resource, runtime.now() + timeout)
+                .await;
             view.map_err(|error| error.into_error(&locks.space))
         };
         (read.await, resource, claims)
@@ -455,6 +459,10 @@ fn to_inspection(
         // expired.
         Record::Held(claim, delay) if ttl.is_some_and(|left| left <= *delay) => Some(ClaimInfo {
             state: ClaimState::Cooldown,
+            ..describe(*claim, ttl)
+        }),
+        Record::Held(claim, _) if snapshot.is_detached => Some(ClaimInfo {
+            state: ClaimState::Detached,
             ..describe(*claim, ttl)
         }),
         Record::Held(claim, _) => Some(describe(*claim, ttl)),

@@ -9,6 +9,7 @@
 //! The *registry* is the hash in Redis that shows a client's claims to `list` and `inspect`.
 
 use super::claim_table::ClaimTable;
+use super::early_confirmation::EarlyConfirmation;
 use super::expiries::Expiries;
 use super::notifications::Notifications;
 use super::pause::DelayedRequests;
@@ -89,6 +90,8 @@ pub(crate) struct Script {
     /// The largest token that the client had seen when the script was last sent. A token in its
     /// reply must be larger.
     pub(crate) seen_token: u64,
+    /// The confirmation that was sent together with this claim.
+    pub(super) early: Option<EarlyConfirmation>,
 }
 
 impl Script {
@@ -107,6 +110,7 @@ impl Script {
             redirects: 0,
             asking: false,
             seen_token: 0,
+            early: None,
         }
     }
 }
@@ -212,7 +216,12 @@ impl Locks {
     pub(crate) fn run(self: &Arc<Locks>, mut script: Script, kind: SendKind, by_source: bool) {
         script.seen_token = self.seen_token(&script.request.resource);
 
-        let mut commands = vec![eval_cmd(&script.call, by_source)];
+        // The new node of a migrating slot must not create the hash of copies, which is still to come.
+        let wrapped = (!script.asking && self.keeps_copies(&script.request.resource))
+            .then(|| self.with_copies_for(&script.request, script.call.clone()));
+        let call = wrapped.as_ref().unwrap_or(&script.call);
+
+        let mut commands = vec![eval_cmd(call, by_source)];
         if script.asking {
             commands.insert(0, cmd("ASKING"));
         } else {

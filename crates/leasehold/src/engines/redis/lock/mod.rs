@@ -2,7 +2,8 @@
 
 pub(super) mod claim;
 pub(super) mod claim_table;
-pub(super) mod durable;
+pub(super) mod copies;
+mod durable;
 mod early_confirmation;
 pub(super) mod events;
 pub(super) mod expiries;

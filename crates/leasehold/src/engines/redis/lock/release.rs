@@ -71,7 +71,7 @@ impl Locks {
             _ => {}
         }
 
-        if is_plain {
+        if is_plain && !self.keeps_copies(&request.resource) {
             self.send_plain_release(request, &conns[0]);
         } else if is_hot {
             let call = release_hot(self.keys(&request), request.claim);

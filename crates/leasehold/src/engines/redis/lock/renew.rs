@@ -51,7 +51,7 @@ impl Locks {
         if is_durable && precedes_task && !is_detached {
             return self.renew_durably(request, tokens);
         }
-        if is_plain && conn.features().may_batch {
+        if is_plain && conn.features().may_batch && !self.keeps_copies(&request.resource) {
             return self.send_plain_renewal(request, conn);
         }
         // `false` is `by_source`: Redis gets the script's hash, and its source only after

@@ -4,7 +4,7 @@
 //! keeps a dead one for a minute. And it lacks a replica that a partition has just cut off, which is
 //! the one that takes over.
 
-use super::config::Address;
+use super::config::{Address, Target};
 use super::handshake::hello_field;
 use super::online_replicas::Replicas;
 use super::replica_survey::Surveyor;
@@ -35,6 +35,17 @@ pub(super) enum CandidateSource {
 }
 
 impl CandidateSource {
+    /// `server` is where the connection to `target` has led.
+    pub(super) fn new(target: &Target, server: &Address) -> CandidateSource {
+        match &target.address {
+            Address::Sentinel(sentinels) => {
+                CandidateSource::Sentinels(Arc::clone(sentinels), server.clone())
+            }
+            _ if target.in_cluster => CandidateSource::Cluster,
+            _ => CandidateSource::Primary,
+        }
+    }
+
     /// False only if it is certain that there is none.
     pub(super) async fn has_candidate(&self, surveyor: &Surveyor, replicas: &Replicas) -> bool {
         match self {

@@ -90,6 +90,8 @@ pub(crate) struct Target {
     pub(crate) names_replicas: bool,
     /// `None` if this client takes no part in recoveries. Clones of the target share it.
     pub(crate) recovery: Option<Arc<RecoveryTracker>>,
+    /// True if locks have copies while the server evicts keys. A read-only client reads them too.
+    pub(crate) may_keep_copies: bool,
     pub(crate) in_cluster: bool,
     /// True if requests for different locks may share a command. False for the nodes of a Cluster
     /// and the servers of Redlock.
@@ -176,6 +178,7 @@ impl Target {
             replicas: parse_replicas(settings)?,
             names_replicas: settings.get("replicas").is_some(),
             recovery: has_recovery.then(Arc::default),
+            may_keep_copies: has_recovery && settings.url.scheme != Scheme::Redlock,
             in_cluster: false,
             may_batch: false,
             read_only: false,
@@ -187,10 +190,11 @@ impl Target {
     #[cfg(any(test, fuzzing))]
     pub(crate) fn describe(&self) -> String {
         let password = self.password.as_ref().map(|secret| &secret.0);
-        let replicas = self
-            .names_replicas
-            .then_some(self.replicas)
-            .unwrap_or_default();
+        let replicas = if self.names_replicas {
+            self.replicas
+        } else {
+            Confirmation::None
+        };
         let settings = (self.space.prefix(), &self.user, password, replicas);
 
         let mut text = format!("{settings:?}");

@@ -7,6 +7,7 @@
 use super::config::Target;
 use super::connection::{Connection, DeadlineWatch, OnPush};
 use super::errors::CommandError;
+use super::eviction::Eviction;
 use super::fallback_clients::FallbackClients;
 use super::features::{DeleteIfEqual, Product, ServerFeatures};
 use super::node::{NodeEvent, Subscriber};
@@ -32,6 +33,7 @@ pub(crate) struct Handshake {
     /// True if grants can be pushed.
     pub(crate) subscribed: bool,
     pub(crate) warnings: Vec<String>,
+    pub(super) eviction: Eviction,
     /// True if other clients use the same database and prefix with a fallback.
     pub(crate) has_fallback_clients: bool,
 }
@@ -313,10 +315,12 @@ impl Handshaker<'_> {
         self.connection
             .prepare_for_locks(self.target.space.clone(), features);
 
+        let eviction = Eviction::read(&results[1]);
         Ok(Handshake {
             counter,
             subscribed,
-            warnings: eviction_warnings(&results[1]),
+            warnings: Vec::from_iter(eviction.warning(self.target)),
+            eviction,
             has_fallback_clients,
         })
     }
@@ -627,7 +631,7 @@ pub(crate) fn hello_field(reply: &Reply, field: &str) -> Option<String> {
     })
 }
 
-fn info_field(reply: &Reply, field: &str) -> Option<String> {
+pub(crate) fn info_field(reply: &Reply, field: &str) -> Option<String> {
     let Reply::Bytes(text) = reply else {
         return None;
     };
@@ -636,18 +640,4 @@ fn info_field(reply: &Reply, field: &str) -> Option<String> {
     lines
         .find(|(name, _)| *name == field)
         .map(|(_, value)| value.trim().to_owned())
-}
-
-fn eviction_warnings(memory: &Reply) -> Vec<String> {
-    let limit = info_field(memory, "maxmemory")
-        .and_then(|limit| limit.parse::<u64>().ok())
-        .unwrap_or(0);
-    let policy = info_field(memory, "maxmemory_policy").unwrap_or_default();
-
-    if limit == 0 || policy.is_empty() || policy == "noeviction" {
-        return Vec::new();
-    }
-    vec![format!(
-        "the server may evict locks when memory is short (maxmemory-policy is {policy}; noeviction keeps them)"
-    )]
 }

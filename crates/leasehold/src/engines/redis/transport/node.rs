@@ -8,16 +8,17 @@ use super::candidates::CandidateSource;
 use super::config::{Address, Target};
 use super::confirmations::Confirmations;
 use super::connection::{Connection, DeadlineWatch};
+use super::eviction::{self, Eviction};
 use super::handshake::{self, Handshake};
 use super::replica_survey::{ReplicaSurvey, Surveyor};
 use super::sentinel;
 use crate::error::{Error, ErrorCause, ErrorKind};
 use crate::net::dial;
 use crate::runtime::{CallerRuntime, Runtime, Unpoisoned};
-use futures_util::future::{Either, abortable, select};
+use futures_util::FutureExt;
+use futures_util::future::{Either, OptionFuture, abortable, join, select};
 use leasehold_core::{Confirmation, Instant};
 use redis::cmd;
-use std::convert::Infallible;
 use std::fmt;
 use std::future::pending;
 use std::pin::pin;
@@ -86,6 +87,7 @@ pub(crate) struct Node {
     pub(crate) confirmations: Arc<Confirmations>,
     /// Whether `replicas=auto` has a replica to wait for.
     pub(crate) replicas: Arc<ReplicaSurvey>,
+    may_evict: Arc<AtomicBool>,
     /// Notified when the sentinels name a new primary.
     primary_moved: Arc<Notify>,
     watch: Arc<DeadlineWatch>,
@@ -163,6 +165,7 @@ impl Node {
             closed: CancellationToken::new(),
             confirmations: Arc::default(),
             replicas: Arc::default(),
+            may_evict: Arc::default(),
             primary_moved: Arc::default(),
         })
     }
@@ -212,35 +215,41 @@ impl Node {
         }
     }
 
-    /// Surveys the replicas for as long as the future lives, if `link` is the one for that.
-    fn survey_replicas(
-        &self,
-        kind: ConnKind,
-        link: &Link,
-    ) -> impl Future<Output = Infallible> + use<> {
+    /// Returns the future that tracks the server's replicas and its eviction policy, for as long as
+    /// the driver's connection lasts.
+    fn track_server(&self, link: &Link, eviction: &Eviction) -> impl Future<Output = ()> + use<> {
         let target = &self.target;
         let surveyor = Surveyor {
             runtime: self.runtime.clone(),
             conn: Arc::clone(&link.connection),
-            candidates: match &target.address {
-                Address::Sentinel(sentinels) => {
-                    CandidateSource::Sentinels(Arc::clone(sentinels), link.server.clone())
-                }
-                _ if target.in_cluster => CandidateSource::Cluster,
-                _ => CandidateSource::Primary,
-            },
+            candidates: CandidateSource::new(target, &link.server),
             is_explicit: target.names_replicas,
             is_monitor: target.read_only,
         };
-        let is_needed = kind == ConnKind::Driver && target.replicas == Confirmation::OnlineReplica;
+        let should_survey = target.replicas == Confirmation::OnlineReplica;
         let replicas = Arc::clone(&self.replicas);
 
+        let should_poll = target.may_keep_copies && *eviction != Eviction::Unknown;
+        let may_evict = Arc::clone(&self.may_evict);
+        may_evict.store(eviction.is_possible(), Ordering::Relaxed);
+
         async move {
-            if !is_needed {
-                return pending().await;
-            }
-            replicas.run(surveyor).await
+            let Surveyor { runtime, conn, .. } = &surveyor;
+            let surveys = should_survey.then(|| replicas.run(&surveyor));
+            let polls = should_poll.then(|| eviction::poll_policy(runtime, conn, &may_evict));
+            join(OptionFuture::from(surveys), OptionFuture::from(polls)).await;
         }
+    }
+
+    /// True if the locks on this server have copies, since it evicts keys.
+    pub(crate) fn keeps_copies(&self) -> bool {
+        let is_denied = || {
+            self.target
+                .recovery
+                .as_ref()
+                .is_some_and(|one| one.is_denied())
+        };
+        self.target.may_keep_copies && self.may_evict.load(Ordering::Relaxed) && !is_denied()
     }
 
     fn spawn_watchers(self: &Arc<Node>) {
@@ -628,7 +637,8 @@ async fn maintain_connection(
             Ok((link, handshake)) => {
                 failures = 0;
                 let connection = Arc::clone(&link.connection);
-                let surveys = node.survey_replicas(kind, &link);
+                let tracking = (kind == ConnKind::Driver)
+                    .then(|| node.track_server(&link, &handshake.eviction));
                 node.install(kind, link);
 
                 if kind == ConnKind::Driver {
@@ -645,10 +655,12 @@ async fn maintain_connection(
                 let topology_stale = Arc::clone(&node.topology_stale);
                 let replicas = Arc::clone(&node.replicas);
                 drop(node);
-                let ended = async {
-                    drop(select(pin!(connection.closed()), pin!(closed.cancelled())).await)
-                };
-                select(pin!(ended), pin!(surveys)).await;
+                let tracking = OptionFuture::from(tracking).then(|_| pending::<()>());
+                select(
+                    select(pin!(connection.closed()), pin!(closed.cancelled())),
+                    pin!(tracking),
+                )
+                .await;
 
                 if kind == ConnKind::Driver {
                     replicas.discard_verdict();

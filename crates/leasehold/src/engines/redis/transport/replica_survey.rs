@@ -19,7 +19,6 @@ use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::Instant;
 use leasehold_wire::Reply;
 use redis::cmd;
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -101,7 +100,7 @@ impl ReplicaSurvey {
     }
 
     /// Runs the surveys of one connection, until the future is dropped.
-    pub(super) async fn run(&self, surveyor: Surveyor) -> Infallible {
+    pub(super) async fn run(&self, surveyor: &Surveyor) {
         let runtime = &surveyor.runtime;
         let mut online = OnlineReplicas::default();
         if surveyor.is_monitor {

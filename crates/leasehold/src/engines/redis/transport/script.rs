@@ -10,6 +10,7 @@ use std::sync::LazyLock;
 /// The SHA-1 of each script, by name.
 static HASHES: LazyLock<FxHashMap<&'static str, String>> = LazyLock::new(|| {
     scripts()
+        .flat_map(|script| [script].into_iter().chain(script.with_copies))
         .map(|script| {
             (
                 script.name,

@@ -23,6 +23,9 @@ use tokio::sync::oneshot;
 /// trips. Later requests fail at once, so that a timeout in a pause does not count as "busy".
 const MAX_CLAIM_DELAY: Duration = Duration::from_millis(500);
 
+const EVICTION_HINT: &str =
+    "eviction can cause this: give the server more memory, or a volatile-* maxmemory-policy";
+
 impl Recovery {
     /// See [`Engine::send`](crate::engine::Engine::send).
     pub(crate) fn send(&self, locks: &Arc<Locks>, mut request: Request) -> Option<Reply> {
@@ -213,6 +216,9 @@ fn delay_claim(locks: &Arc<Locks>, claim: &mut RestorableClaim, request: Request
         let mut error = paused
             .as_ref()
             .map_or_else(pause_error, |server| server.tracker.error());
+        if is_pause(&error) && locks.keeps_copies(&request.resource) {
+            error = error.with_hint(EVICTION_HINT);
+        }
         if has_discarded_grant {
             error = error.with_unknown_outcome();
         }

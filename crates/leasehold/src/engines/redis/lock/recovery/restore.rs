@@ -113,10 +113,11 @@ impl Recovery {
 
 fn restore_call(locks: &Locks, id: u64, holds: &[Restore]) -> Call {
     let space = &locks.space;
-    match &locks.servers {
+    let call = match &locks.servers {
         Servers::One(node) => restore(space, &space.recovery(node.target.db), Some(id), holds),
         Servers::Cluster(_) => {
             restore(space, &space.slot_recovery(&holds[0].resource), None, holds)
         }
-    }
+    };
+    locks.with_copies(&holds[0].resource, call)
 }

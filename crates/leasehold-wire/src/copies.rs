@@ -1,0 +1,100 @@
+//! The *copies* of the locks, on a server that evicts keys when its memory is full.
+//!
+//! Every lock has an expiry, which makes it a candidate for eviction. Its copy is a field of a hash
+//! that has none. [`Call::with_copies`] wraps a script, which then first restores a missing lock from
+//! its copy, and afterwards saves what it has written. Only a server that has evicted some key
+//! restores a lock, so that `DEL` still frees one on all others.
+//!
+//! | Field | Value |
+//! |---|---|
+//! | The key of a lock | `<end_ms> <mark> <value>`: when the key expires, `d` for a detached mutex or else `l`, and the key's value |
+//! | The empty string | `<evicted> <swept_ms> <cursor>`: 1 once the server has evicted a key, and the time and position of the sweep for expired copies |
+//!
+//! The second keeps the hash from ever being empty. So its absence shows that it was evicted itself,
+//! which opens a [recovery](crate::recovery). A Cluster has a hash for each slot in use, whose absence
+//! proves nothing.
+
+use crate::call::Call;
+use crate::keys::RecoveryKeys;
+use crate::reply::{LockState, Reply, to_lock_state};
+use crate::scripts::RESTORE;
+
+/// The field of the hash that describes the hash itself.
+pub const STATE_FIELD: &str = "";
+
+/// Where a script keeps its copies.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CopyKeys {
+    /// The hash.
+    pub copies: String,
+    /// The keys of the recovery that a missing hash opens. `None` on a Cluster.
+    pub recovery: Option<RecoveryKeys>,
+}
+
+impl Call {
+    /// Makes a script that writes locks keep their copies. Call this last, since it appends keys and
+    /// arguments. `is_detached` is true for the renewal of a detached hold.
+    #[must_use]
+    pub fn with_copies(mut self, keys: CopyKeys, is_detached: bool) -> Call {
+        let Some(script) = self.script.with_copies else {
+            return self;
+        };
+        let [first_lock, last_lock] = if self.script.name == RESTORE.name {
+            [3, self.keys.len()]
+        } else {
+            [1, 1]
+        };
+
+        // A Cluster would reject a call whose declared keys are split by a migration.
+        let undeclared = match keys.recovery {
+            Some(RecoveryKeys { counter, state, .. }) => {
+                self.keys.extend([keys.copies, counter, state]);
+                String::new()
+            }
+            None => keys.copies,
+        };
+        let mark = if is_detached { "d" } else { "l" };
+        self.args.extend([
+            undeclared,
+            first_lock.to_string(),
+            last_lock.to_string(),
+            mark.to_owned(),
+        ]);
+
+        Call { script, ..self }
+    }
+}
+
+/// The copy of a lock that has not expired.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LockCopy {
+    /// The lock's key, as a script would restore it.
+    pub state: LockState,
+    /// True for a detached mutex. The registry that also says so can be evicted.
+    pub is_detached: bool,
+    /// True if the server is known to have evicted a key.
+    pub has_evicted: bool,
+}
+
+impl LockCopy {
+    /// Reads the reply to an `HMGET` of [`STATE_FIELD`] and a lock's key.
+    pub fn read(reply: &Reply, now_us: u64) -> Option<LockCopy> {
+        let Reply::List(fields) = reply else {
+            return None;
+        };
+        let [Reply::Bytes(state), Reply::Bytes(copy)] = &fields[..] else {
+            return None;
+        };
+
+        let mut parts = copy.splitn(3, |byte| *byte == b' ');
+        let end_ms: i64 = str::from_utf8(parts.next()?).ok()?.parse().ok()?;
+        let (mark, value) = (parts.next()?, parts.next()?);
+        let left_ms = end_ms - i64::try_from(now_us / 1000).ok()?;
+
+        (left_ms > 0).then(|| LockCopy {
+            state: to_lock_state(value, left_ms),
+            is_detached: mark == b"d",
+            has_evicted: state.starts_with(b"1"),
+        })
+    }
+}

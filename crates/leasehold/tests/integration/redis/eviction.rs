@@ -1,0 +1,270 @@
+//! A server that evicts keys loses no lock, since each has a copy.
+
+use crate::support::cluster::RedisCluster;
+use crate::support::redis::{RedisServer, call_counts, count};
+use futures_util::future::join_all;
+use leasehold::{ClaimState, Client, ErrorKind, Guard, HoldPolicy, Lock, Released};
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+
+const TTL: Duration = Duration::from_secs(600);
+const LIMIT: Duration = Duration::from_secs(60);
+const COPIES: &str = "leasehold:\u{1}copies";
+
+fn start(policy: &str) -> RedisServer {
+    RedisServer::start_with(&["--maxmemory", "4mb", "--maxmemory-policy", policy])
+}
+
+async fn connect(server: &RedisServer) -> Client {
+    Client::connect(&server.plain_url()).await.unwrap()
+}
+
+async fn acquire(lock: Lock) -> Guard {
+    lock.ttl(TTL).acquire_timeout(LIMIT).await.unwrap().unwrap()
+}
+
+fn every_kind(client: &Client) -> [Lock; 4] {
+    [
+        client.mutex("mutex").unwrap(),
+        client.semaphore("permit", 2).unwrap(),
+        client.rw_lock("read").unwrap().read(),
+        client.rw_lock("write").unwrap().write(),
+    ]
+}
+
+/// Writes a megabyte, as far as the server accepts it. Only a cache's keys expire.
+fn fill(server: &RedisServer, round: u32, is_cache: bool) {
+    let mut writes = redis::pipe();
+    for number in 0..100 {
+        let write = writes.set(format!("page:{round}:{number}"), "x".repeat(10_000));
+        if is_cache {
+            write.arg("EX").arg(3600);
+        }
+    }
+    // The server may be out of memory.
+    let _ = writes.exec(&mut server.connection());
+}
+
+/// Makes a server with a `volatile-*` policy evict all keys that it can.
+fn evict_all(server: &RedisServer) {
+    server.query::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
+    let info = || server.query::<String>(&["INFO", "keyspace"]);
+    while !info().contains("expires=0") {}
+    server.query::<()>(&["CONFIG", "SET", "maxmemory", "100mb"]);
+}
+
+async fn check_exclusion(policy: &str, is_cache: bool) {
+    let server = start(policy);
+    let holder = connect(&server).await;
+    let rival = connect(&server).await;
+    let guards = join_all(every_kind(&holder).map(acquire)).await;
+
+    for round in 0..12 {
+        fill(&server, round, is_cache);
+        if round % 6 == 5 {
+            // A consumer makes room.
+            let pages = (0..100).map(|number| format!("page:0:{number}"));
+            let delete = redis::cmd("DEL").arg(Vec::from_iter(pages)).clone();
+            delete.exec(&mut server.connection()).unwrap();
+        }
+
+        let attempt = async |guard: &Guard| {
+            let lock = rival.mutex(guard.resource().as_str()).unwrap();
+            match lock.try_acquire().await {
+                Ok(second) => assert!(second.is_none(), "{policy} {}", guard.resource()),
+                Err(error) => assert_eq!(error.kind(), ErrorKind::Unavailable),
+            }
+        };
+        join_all(guards.iter().map(attempt)).await;
+    }
+
+    let stats: String = server.query(&["INFO", "stats"]);
+    assert!(!stats.contains("\nevicted_keys:0\r"), "{policy}");
+    assert_eq!(holder.warnings(), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_policy_gives_a_lock_a_second_holder() {
+    let rules = ["lru", "lfu", "random"];
+    let policies = ["volatile", "allkeys"].map(|keys| rules.map(|rule| format!("{keys}-{rule}")));
+    let policies = [policies.concat(), vec!["volatile-ttl".to_owned()]].concat();
+
+    for is_cache in [true, false] {
+        join_all(
+            policies
+                .iter()
+                .map(|policy| check_exclusion(policy, is_cache)),
+        )
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn holders_renew_and_release_with_full_memory() {
+    let server = start("volatile-lru");
+    let client = connect(&server).await;
+    let mut policy = HoldPolicy::default();
+    policy.longest_renewal_interval = Duration::from_millis(200);
+    let renewed_often = |lock: Lock| acquire(lock.policy(policy));
+    let guards = join_all(every_kind(&client).map(renewed_often)).await;
+
+    server.query::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
+
+    for guard in guards {
+        let deadline = guard.deadline() + Duration::from_millis(400);
+        while guard.deadline() < deadline {
+            assert!(!guard.remaining().is_zero());
+            sleep(Duration::from_millis(10)).await;
+        }
+        assert_eq!(guard.release().await.unwrap(), Released::Released);
+    }
+    assert_eq!(server.query::<u32>(&["HLEN", COPIES]), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reservation_and_cooldown_outlast_eviction() {
+    let server = start("volatile-lru");
+    let owner = connect(&server).await;
+    let reservation = acquire(owner.mutex("order").unwrap()).await;
+    let claim = reservation.claim();
+    reservation.detach().await.unwrap();
+    let job = acquire(owner.mutex("job").unwrap().min_hold(TTL)).await;
+    job.release().await.unwrap();
+    owner.shutdown().await;
+
+    evict_all(&server);
+
+    let monitor = Client::builder().read_only(true);
+    let monitor = monitor.connect(&server.plain_url()).await.unwrap();
+    let rival = connect(&server).await;
+    for (name, state) in [
+        ("order", ClaimState::Detached),
+        ("job", ClaimState::Cooldown),
+    ] {
+        let holders = monitor.inspect(name).await.unwrap().holders;
+        assert_eq!(holders[0].state, state);
+        let attempt = rival.mutex(name).unwrap().try_acquire().await;
+        assert!(attempt.unwrap().is_none());
+    }
+
+    evict_all(&server);
+    let hold = rival.detached_hold("order", claim).unwrap();
+    hold.release().await.unwrap();
+    rival.revoke_now("job").await.unwrap();
+    for name in ["order", "job"] {
+        drop(acquire(rival.mutex(name).unwrap()).await);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn delete_frees_a_lock_until_the_server_evicts() {
+    let server = start("volatile-lru");
+    let holder = connect(&server).await;
+    let rival = connect(&server).await;
+    let _held = acquire(holder.mutex("a").unwrap()).await;
+
+    server.query::<()>(&["DEL", "leasehold:a"]);
+
+    assert_eq!(rival.inspect("a").await.unwrap().holders, []);
+    drop(acquire(rival.mutex("a").unwrap()).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lock_of_another_library_gets_no_copy() {
+    let server = start("volatile-lru");
+    let client = connect(&server).await;
+    drop(acquire(client.mutex("own").unwrap()).await);
+    evict_all(&server);
+    server.query::<()>(&["SET", "leasehold:a", "foreign", "PX", "600000"]);
+    let lock = client.mutex("a").unwrap();
+    assert!(lock.try_acquire().await.unwrap().is_none());
+
+    server.query::<()>(&["DEL", "leasehold:a"]);
+
+    drop(acquire(lock).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn holders_restore_their_locks_if_the_copies_are_gone() {
+    let server = start("volatile-lru");
+    let holder = connect(&server).await;
+    let rival = connect(&server).await;
+    let guards = join_all(every_kind(&holder).map(acquire)).await;
+
+    // In the second round, the locks themselves are evicted only after the recovery.
+    for is_evicted_first in [true, false] {
+        if is_evicted_first {
+            evict_all(&server);
+        }
+        server.query::<()>(&["DEL", COPIES]);
+        drop(acquire(rival.mutex("free").unwrap()).await);
+        evict_all(&server);
+
+        for guard in &guards {
+            let lock = rival.mutex(guard.resource().as_str()).unwrap();
+            assert!(lock.try_acquire().await.unwrap().is_none());
+            assert!(!guard.remaining().is_zero());
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn expired_copies_are_swept() {
+    let server = start("volatile-lru");
+    let client = connect(&server).await;
+    drop(acquire(client.mutex("a").unwrap()).await);
+    let mut crashed = redis::pipe();
+    for number in 0..2000 {
+        crashed.hset(COPIES, format!("leasehold:{number}"), "1 l 0+0");
+    }
+    crashed.exec(&mut server.connection()).unwrap();
+
+    let deadline = Instant::now() + LIMIT;
+    while server.query::<u32>(&["HLEN", COPIES]) > 1 {
+        assert!(Instant::now() < deadline);
+        let guard = acquire(client.mutex("a").unwrap()).await;
+        guard.release().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_notices_a_new_policy() {
+    let server = start("noeviction");
+    let client = connect(&server).await;
+    let cycle = async || {
+        let guard = acquire(client.mutex("a").unwrap()).await;
+        guard.release().await.unwrap();
+    };
+    cycle().await;
+    assert_eq!(count(&call_counts(&server), "rpush"), 0);
+
+    server.query::<()>(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
+
+    let deadline = Instant::now() + LIMIT;
+    while server.query::<u32>(&["EXISTS", COPIES]) == 0 {
+        assert!(Instant::now() < deadline);
+        sleep(Duration::from_millis(500)).await;
+        cycle().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_keeps_a_copy_in_each_slot() {
+    let cluster = RedisCluster::start(0);
+    for node in &cluster.nodes {
+        node.query::<()>(&["CONFIG", "SET", "maxmemory", "100mb"]);
+        node.query::<()>(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
+    }
+    let holder = Client::connect(&cluster.plain_url()).await.unwrap();
+    let rival = Client::connect(&cluster.plain_url()).await.unwrap();
+    let guards = join_all(every_kind(&holder).map(acquire)).await;
+
+    cluster.nodes.iter().for_each(evict_all);
+
+    for guard in guards {
+        let lock = rival.mutex(guard.resource().as_str()).unwrap();
+        assert!(lock.try_acquire().await.unwrap().is_none());
+        guard.release().await.unwrap();
+        drop(acquire(lock).await);
+    }
+}
