@@ -14,7 +14,8 @@ const KEPT: i64 = 1;
 impl Deployment {
     /// Called after each script, with its command and its reply.
     pub(super) fn record_recovery(&self, server: ServerId, args: &[String], reply: &Resp) {
-        let [_counter, state, locks @ ..] = keys(args) else {
+        let (keys, args) = without_copies(args);
+        let [_counter, state, locks @ ..] = keys else {
             return;
         };
         if !state.contains("\u{1}recovery") && !state.contains("\u{1}restored") {
@@ -51,6 +52,19 @@ impl Deployment {
             }
         });
     }
+}
+
+/// Returns the keys and the command of a script, without what `copies.lua` appends to each.
+fn without_copies(args: &[String]) -> (&[String], &[String]) {
+    const EXTRA_ARGS: usize = 4;
+    let keys = keys(args);
+    let is_copies = |key: &String| key.contains("\u{1}copies");
+    if !args.iter().any(is_copies) {
+        return (keys, args);
+    }
+
+    let own_keys = keys.iter().position(is_copies).unwrap_or(keys.len());
+    (&keys[..own_keys], &args[..args.len() - EXTRA_ARGS])
 }
 
 /// Each of `holds` has a state, a claim and further fields.

@@ -1,7 +1,7 @@
 //! A Redis that evicts each lock before every command on it. The checkers excuse nothing for that.
 
 use crate::support::{CAMPAIGN, MS, mutex, one_shot, run_checked};
-use leasehold_sim::{FaultKind, Guarantee, Host, Job, LockKind, Scenario, StoreKind, run};
+use leasehold_sim::{Effect, FaultKind, Guarantee, Host, Job, LockKind, Scenario, StoreKind, run};
 
 const STORES: [StoreKind; 3] = [StoreKind::Redis, StoreKind::Sentinel, StoreKind::Cluster];
 const KINDS: [LockKind; 3] = [LockKind::Mutex, LockKind::Write, LockKind::Permits(2)];
@@ -46,12 +46,18 @@ fn lock_without_copy_gets_two_holders() {
 
 #[test]
 fn random_scenarios_with_eviction_violate_no_guarantee() {
-    // A lock that is evicted while its slot migrates is lost.
+    // A lock that is evicted while its slot migrates is lost, and a deleted one comes back.
+    let excluded = [FaultKind::MigrateSlot, FaultKind::DeleteRecord];
     let is_protected = |scenario: &Scenario| {
-        let mut faults = scenario.faults.iter();
+        let timed = scenario.faults.iter().map(|fault| fault.kind);
+        let aimed = scenario.aimed_faults.iter();
+        let aimed = aimed.filter_map(|aimed| match aimed.effect {
+            Effect::Fault(kind, ..) => Some(kind),
+            _ => None,
+        });
         STORES.contains(&scenario.store)
             && scenario.has_recovery
-            && !faults.any(|fault| fault.kind == FaultKind::MigrateSlot)
+            && !timed.chain(aimed).any(|kind| excluded.contains(&kind))
     };
     let scenarios = (0..).map(|seed| CAMPAIGN.scenario(seed));
 
