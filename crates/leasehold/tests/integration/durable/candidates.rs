@@ -136,6 +136,20 @@ async fn failed_cluster_replica_stops_no_grant() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_replica_that_cannot_replicate_stops_no_grant() {
+    let cluster = RedisCluster::start(1);
+    RedisCluster::set_node_timeout_of(&cluster.nodes[..1], Duration::from_secs(6));
+    let client = Client::connect(&cluster.url()).await.unwrap();
+    drop(acquire(&client, &cluster.name_on_shard(0, 0)).await);
+
+    cluster.nodes[SHARDS].query::<()>(&["CONFIG", "SET", "masteruser", "nobody"]);
+    cluster.nodes[SHARDS].query::<()>(&["CONFIG", "SET", "masterauth", "wrong"]);
+    cluster.nodes[0].query::<()>(&["CLIENT", "KILL", "TYPE", "replica"]);
+
+    drop(acquire(&client, &cluster.name_on_shard(0, 1)).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn user_without_wait_or_info_gets_locks() {
     for rule in ["-wait", "-info"] {
         let (primary, replica) = start_with_replica();

@@ -6,23 +6,28 @@
 
 use super::config::{Address, Target};
 use super::handshake::hello_field;
+use super::node::IO_TIMEOUT;
 use super::online_replicas::Replicas;
 use super::replica_survey::Surveyor;
 use super::sentinel::Sentinels;
+use crate::runtime::Unpoisoned;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use leasehold_wire::Reply;
 use redis::cmd;
-use std::sync::Arc;
-
-/// With fewer sentinels in the URL, their majority may well be cut off together with the primary.
-const MIN_TRUSTED_SENTINELS: usize = 3;
+use std::sync::{Arc, Mutex};
 
 /// A sentinel pings each server once a second, so it finds all that it has lost within this time.
 const MAX_DETECTION_SPREAD_MS: i64 = 1500;
 
 /// Sentinel promotes no replica whose link has been down for this many `down-after-milliseconds`.
 const MAX_LINK_DOWN_PERIODS: i64 = 10;
+
+/// After a longer gap between two surveys, a replica may have come back and vanished again.
+const MAX_SURVEY_GAP_MS: u64 = 3000;
+
+/// A node also learns of a pong by gossip, with the time of another node's clock.
+const MAX_CLOCK_SKEW_MS: u64 = 1000;
 
 /// Who knows the candidates of a primary.
 pub(super) enum CandidateSource {
@@ -31,7 +36,25 @@ pub(super) enum CandidateSource {
     /// The sentinels, and the server to which the client is connected.
     Sentinels(Arc<Sentinels>, Address),
     /// The primary reports a node as failed only if most primaries agree, so it can be asked itself.
-    Cluster,
+    Cluster(Mutex<Absence>),
+}
+
+/// The latest series of surveys that found no replica online, in milliseconds of the primary's clock.
+#[derive(Default)]
+pub(super) struct Absence {
+    first_ms: u64,
+    last_ms: u64,
+}
+
+impl Absence {
+    /// Adds a survey, and returns the time of the first one in its series.
+    fn extend(&mut self, now_ms: u64) -> u64 {
+        if now_ms.abs_diff(self.last_ms) > MAX_SURVEY_GAP_MS {
+            self.first_ms = now_ms;
+        }
+        self.last_ms = now_ms;
+        self.first_ms
+    }
 }
 
 impl CandidateSource {
@@ -41,7 +64,7 @@ impl CandidateSource {
             Address::Sentinel(sentinels) => {
                 CandidateSource::Sentinels(Arc::clone(sentinels), server.clone())
             }
-            _ if target.in_cluster => CandidateSource::Cluster,
+            _ if target.in_cluster => CandidateSource::Cluster(Mutex::default()),
             _ => CandidateSource::Primary,
         }
     }
@@ -53,7 +76,10 @@ impl CandidateSource {
             CandidateSource::Sentinels(sentinels, primary) => {
                 ask_sentinels(surveyor, sentinels, primary, replicas).await
             }
-            CandidateSource::Cluster => ask_cluster(surveyor, replicas).await.unwrap_or(true),
+            CandidateSource::Cluster(absence) => {
+                let answer = ask_cluster(surveyor, replicas, absence).await;
+                answer.unwrap_or(true)
+            }
         }
     }
 }
@@ -76,9 +102,8 @@ async fn ask_sentinels(
     replicas: &Replicas,
 ) -> bool {
     let total = sentinels.count();
-    let needs_quorum = total < MIN_TRUSTED_SENTINELS;
-    let mut subcommands = vec!["REPLICAS", "GET-MASTER-ADDR-BY-NAME"];
-    subcommands.extend(needs_quorum.then_some("CKQUORUM"));
+    // The URL may name only some sentinels, whose majority can be cut off together with the primary.
+    let subcommands = ["REPLICAS", "GET-MASTER-ADDR-BY-NAME", "CKQUORUM"];
 
     let is_denial = async |index| {
         let replies = sentinels
@@ -89,10 +114,9 @@ async fn ask_sentinels(
         if !names_server(&replies[1], primary) {
             return None;
         }
-        let min_down_ms = match replies.get(2) {
-            None => 0,
-            Some(Reply::Error(code, _)) if code == "NOQUORUM" => i64::MAX,
-            Some(_) => MAX_DETECTION_SPREAD_MS,
+        let min_down_ms = match &replies[2] {
+            Reply::Error(code, _) if code == "NOQUORUM" => i64::MAX,
+            _ => MAX_DETECTION_SPREAD_MS,
         };
 
         let listed = match &replies[0] {
@@ -152,7 +176,11 @@ fn is_promotable(replica: &Reply, min_down_ms: i64) -> bool {
 }
 
 /// Returns `None` if the node's replies prove nothing.
-async fn ask_cluster(surveyor: &Surveyor, replicas: &Replicas) -> Option<bool> {
+async fn ask_cluster(
+    surveyor: &Surveyor,
+    replicas: &Replicas,
+    absence: &Mutex<Absence>,
+) -> Option<bool> {
     let ask = async |subcommand| {
         let command = cmd("CLUSTER").arg(subcommand).clone();
         surveyor.request(&[command]).await?.pop()
@@ -172,13 +200,37 @@ async fn ask_cluster(surveyor: &Surveyor, replicas: &Replicas) -> Option<bool> {
         && !replicas.has_acknowledged
         && let slots @ Reply::List(_) = ask("SLOTS").await?
     {
-        candidates.retain(|id| contains_text(&slots, id));
+        candidates.retain(|node| contains_text(&slots, node.id));
+    }
+
+    // One that has answered on the bus since it vanished is not cut off. It cannot replicate, as
+    // after a change of the password, and the Cluster would never report it as failed.
+    if !candidates.is_empty()
+        && replicas.online.is_empty()
+        && let Some(now_ms) = read_clock_ms(surveyor).await
+    {
+        let vanished_ms = absence.locked().extend(now_ms) + MAX_CLOCK_SKEW_MS;
+        if candidates.iter().all(|node| node.pong_ms > vanished_ms) {
+            return Some(false);
+        }
     }
     Some(includes_candidate(replicas, Some(candidates.len())))
 }
 
-/// Returns the IDs of the promotable replicas of the node that has replied to `CLUSTER NODES`.
-fn cluster_candidates(reply: &str) -> Option<Vec<&str>> {
+async fn read_clock_ms(surveyor: &Surveyor) -> Option<u64> {
+    let deadline = surveyor.runtime.now() + IO_TIMEOUT;
+    let time = surveyor
+        .conn
+        .request(&[cmd("TIME")], deadline)
+        .await
+        .ok()?
+        .pop()?;
+    let (seconds, micros): (u64, u64) = redis::from_redis_value(time).ok()?;
+    Some(seconds * 1000 + micros / 1000)
+}
+
+/// Returns the promotable replicas of the node that has replied to `CLUSTER NODES`.
+fn cluster_candidates(reply: &str) -> Option<Vec<ClusterNode<'_>>> {
     let nodes: Vec<ClusterNode<'_>> = reply.lines().filter_map(ClusterNode::read).collect();
     let primary = nodes.iter().find(|node| node.has_flag("myself"))?;
 
@@ -188,15 +240,20 @@ fn cluster_candidates(reply: &str) -> Option<Vec<&str>> {
         |node: &ClusterNode<'_>| node.has_flag("fail") || is_alone && node.has_flag("fail?");
 
     let own = nodes.iter().filter(|node| node.primary_id == primary.id);
-    let promotable = own.filter(|node| !is_down(node) && !node.has_flag("nofailover"));
-    Some(promotable.map(|node| node.id).collect())
+    let is_excluded =
+        |node: &ClusterNode<'_>| node.has_flag("nofailover") || node.has_flag("noaddr");
+    let promotable = own.filter(|node| !is_down(node) && !is_excluded(node));
+    Some(promotable.copied().collect())
 }
 
 /// A line of `CLUSTER NODES`.
+#[derive(Clone, Copy)]
 struct ClusterNode<'a> {
     id: &'a str,
     flags: &'a str,
     primary_id: &'a str,
+    /// When the node has last answered a ping.
+    pong_ms: u64,
     has_slots: bool,
 }
 
@@ -206,7 +263,7 @@ impl<'a> ClusterNode<'a> {
 
     fn read(line: &'a str) -> Option<ClusterNode<'a>> {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let [id, _, flags, primary_id, ..] = fields[..] else {
+        let [id, _, flags, primary_id, _, pong_ms, ..] = fields[..] else {
             return None;
         };
 
@@ -214,6 +271,7 @@ impl<'a> ClusterNode<'a> {
             id,
             flags,
             primary_id,
+            pong_ms: pong_ms.parse().ok()?,
             has_slots: fields.len() > Self::SLOTS_FIELD,
         })
     }
@@ -266,12 +324,31 @@ mod tests {
             suspected a slave,fail? p 0 0 1 disconnected\n\
             failed a slave,fail p 0 0 1 disconnected\n\
             excluded a slave,nofailover p 0 0 1 connected\n\
+            replaced :0@0 slave,noaddr p 0 0 1 disconnected\n\
             empty a master - 0 0 0 connected\n";
         let other_shard = "q a master - 0 0 2 connected 100-16383\nr a slave q 0 0 2 connected\n";
         let both = format!("{shard}{other_shard}");
 
-        assert_eq!(cluster_candidates(shard).unwrap(), ["up"]);
-        assert_eq!(cluster_candidates(&both).unwrap(), ["up", "suspected"]);
+        let ids = |reply| {
+            Vec::from_iter(
+                cluster_candidates(reply)
+                    .unwrap()
+                    .iter()
+                    .map(|node| node.id),
+            )
+        };
+
+        assert_eq!(ids(shard), ["up"]);
+        assert_eq!(ids(&both), ["up", "suspected"]);
+    }
+
+    #[test]
+    fn absence_starts_anew_after_a_gap() {
+        let mut absence = Absence::default();
+
+        let starts = [10_000, 12_000, 14_000, 18_000].map(|now_ms| absence.extend(now_ms));
+
+        assert_eq!(starts, [10_000, 10_000, 10_000, 18_000]);
     }
 
     #[test]

@@ -166,7 +166,9 @@ impl Node {
             _ => online.join(" or "),
         };
         let remedy = match self.target.address {
-            Address::Sentinel(_) => "the sentinels report it as down",
+            Address::Sentinel(_) => {
+                "the sentinels report it as down, for which they need their quorum"
+            }
             _ if self.target.in_cluster => "the cluster reports it as failed",
             _ => "the primary drops it after repl-timeout",
         };
