@@ -3,11 +3,12 @@
 //! Every lock has an expiry, which makes it a candidate for eviction. Its copy is a field of a hash
 //! that has none. [`Call::with_copies`] wraps a script, which then first restores a missing lock from
 //! its copy, and afterwards saves what it has written. Only a server that has evicted some key
-//! restores a lock, so that `DEL` still frees one on all others.
+//! restores a lock, so that `DEL` still frees one on all others. A server also restores what another
+//! run has saved, since that one may have evicted it.
 //!
 //! | Field | Value |
 //! |---|---|
-//! | The key of a lock | `<end_ms> <mark> <value>`: when the key expires, `d` for a detached mutex or else `l`, and the key's value |
+//! | The key of a lock | `<end_ms> <mark><run> <value>`: when the key expires, `d` for a detached mutex or else `l`, the start of the server's `run_id`, and the key's value |
 //! | The empty string | `<evicted> <swept_ms> <cursor>`: 1 once the server has evicted a key, and the time and position of the sweep for expired copies |
 //!
 //! The second keeps the hash from ever being empty. So its absence shows that it was evicted itself,
@@ -22,6 +23,9 @@ use crate::scripts::RESTORE;
 /// The field of the hash that describes the hash itself.
 pub const STATE_FIELD: &str = "";
 
+/// How many characters of the server's `run_id` a copy has.
+const RUN_LENGTH: usize = 12;
+
 /// Where a script keeps its copies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopyKeys {
@@ -35,7 +39,7 @@ impl Call {
     /// Makes a script that writes locks keep their copies. Call this last, since it appends keys and
     /// arguments. `is_detached` is true for the renewal of a detached hold.
     #[must_use]
-    pub fn with_copies(mut self, keys: CopyKeys, is_detached: bool) -> Call {
+    pub fn with_copies(mut self, keys: CopyKeys, run_id: &str, is_detached: bool) -> Call {
         let Some(script) = self.script.with_copies else {
             return self;
         };
@@ -58,6 +62,7 @@ impl Call {
             undeclared,
             first_lock.to_string(),
             last_lock.to_string(),
+            run_id.chars().take(RUN_LENGTH).collect(),
             mark.to_owned(),
         ]);
 
@@ -72,13 +77,13 @@ pub struct LockCopy {
     pub state: LockState,
     /// True for a detached mutex. The registry that also says so can be evicted.
     pub is_detached: bool,
-    /// True if the server is known to have evicted a key.
-    pub has_evicted: bool,
+    /// True if the server is known to have evicted a key, or another run has saved the copy.
+    pub may_be_evicted: bool,
 }
 
 impl LockCopy {
     /// Reads the reply to an `HMGET` of [`STATE_FIELD`] and a lock's key.
-    pub fn read(reply: &Reply, now_us: u64) -> Option<LockCopy> {
+    pub fn read(reply: &Reply, run_id: &str, now_us: u64) -> Option<LockCopy> {
         let Reply::List(fields) = reply else {
             return None;
         };
@@ -88,13 +93,13 @@ impl LockCopy {
 
         let mut parts = copy.splitn(3, |byte| *byte == b' ');
         let end_ms: i64 = str::from_utf8(parts.next()?).ok()?.parse().ok()?;
-        let (mark, value) = (parts.next()?, parts.next()?);
+        let ((mark, saved_run), value) = (parts.next()?.split_first()?, parts.next()?);
         let left_ms = end_ms - i64::try_from(now_us / 1000).ok()?;
 
         (left_ms > 0).then(|| LockCopy {
             state: to_lock_state(value, left_ms),
-            is_detached: mark == b"d",
-            has_evicted: state.starts_with(b"1"),
+            is_detached: *mark == b'd',
+            may_be_evicted: state.starts_with(b"1") || !run_id.as_bytes().starts_with(saved_run),
         })
     }
 }

@@ -56,7 +56,7 @@ impl Deployment {
 
 /// Returns the keys and the command of a script, without what `copies.lua` appends to each.
 fn without_copies(args: &[String]) -> (&[String], &[String]) {
-    const EXTRA_ARGS: usize = 4;
+    const EXTRA_ARGS: usize = 5;
     let keys = keys(args);
     let is_copies = |key: &String| key.contains("\u{1}copies");
     if !args.iter().any(is_copies) {

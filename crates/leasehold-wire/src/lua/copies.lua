@@ -1,7 +1,7 @@
 -- copies.lua: a fragment that restores evicted locks before a script, and saves them afterwards.
 -- KEYS    after the script's own, except on a Cluster: copies, token counter, recovery
 -- ARGV    after the script's own: the key of the copies on a Cluster or else '', the positions of
---         the first and the last lock in KEYS, and the mark of the saved copies
+--         the first and the last lock in KEYS, the server's run, and the mark of the saved copies
 -- returns the script's reply
 -- O(1), and O(SWEEP_SIZE) once a second. copies.rs explains the formats.
 local function with_copies(run)
@@ -11,6 +11,7 @@ local function with_copies(run)
   local call, format, match = redis.call, string.format, string.match
 
   local mark = table.remove(ARGV)
+  local server_run = table.remove(ARGV)
   local last_lock = tonumber(table.remove(ARGV))
   local first_lock = tonumber(table.remove(ARGV))
   local copies = table.remove(ARGV)
@@ -43,6 +44,12 @@ local function with_copies(run)
     return true
   end
 
+  -- The count says nothing about a copy from before a restart, a failover or the move of its slot.
+  local function is_from_other_run(saved_run)
+    local info = redis.pcall('INFO', 'server')
+    return type(info) ~= 'string' or not string.find(info, 'run_id:' .. saved_run, 1, true)
+  end
+
   -- Without the hash, any lock may be missing. A missing counter makes the next claim open a
   -- recovery, in which all holders write their locks back, even if they have just done so.
   if not state and counter and has_evicted() then
@@ -55,8 +62,9 @@ local function with_copies(run)
 
   for i = first_lock, last_lock do
     local copy = call('EXISTS', KEYS[i]) == 0 and call('HGET', copies, KEYS[i])
-    local end_ms, value = match(copy or '', '^(%d+) %a (.*)$')
-    if end_ms and tonumber(end_ms) > now_ms and has_evicted() then
+    local end_ms, saved_run, value = match(copy or '', '^(%d+) %a(%S*) (.*)$')
+    local is_live = end_ms and tonumber(end_ms) > now_ms
+    if is_live and (has_evicted() or is_from_other_run(saved_run)) then
       call('PERSIST', copies) -- This is a first write that full memory allows.
       call('SET', KEYS[i], value, 'PX', format('%.0f', end_ms - now_ms))
       save_state()
@@ -79,7 +87,7 @@ local function with_copies(run)
     local value = is_written[lock] and call('GET', lock)
     if value then
       local end_ms = now_ms + call('PTTL', lock) + 1
-      call('HSET', copies, lock, format('%.0f %s ', end_ms, mark) .. value)
+      call('HSET', copies, lock, format('%.0f %s%s ', end_ms, mark, server_run) .. value)
       has_saved = true
     elseif is_written[lock] then
       call('HDEL', copies, lock)

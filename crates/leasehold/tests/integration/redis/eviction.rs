@@ -3,7 +3,7 @@
 use crate::support::cluster::RedisCluster;
 use crate::support::redis::{RedisServer, call_counts, count};
 use futures_util::future::join_all;
-use leasehold::{ClaimState, Client, ErrorKind, Guard, HoldPolicy, Lock, Released};
+use leasehold::{ClaimId, ClaimState, Client, ErrorKind, Guard, HoldPolicy, Lock, Released};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -154,6 +154,71 @@ async fn reservation_and_cooldown_outlast_eviction() {
     for name in ["order", "job"] {
         drop(acquire(rival.mutex(name).unwrap()).await);
     }
+}
+
+/// Returns a server on which the reservation `order` exists only as a copy.
+async fn with_evicted_reservation() -> (RedisServer, ClaimId) {
+    let server = start("volatile-lru");
+    let owner = connect(&server).await;
+    let reservation = acquire(owner.mutex("order").unwrap()).await;
+    let claim = reservation.claim();
+    reservation.detach().await.unwrap();
+    owner.shutdown().await;
+    evict_all(&server);
+    (server, claim)
+}
+
+async fn assert_reserved(server: &RedisServer) {
+    let rival = connect(server).await;
+    assert_eq!(rival.inspect("order").await.unwrap().holders.len(), 1);
+
+    // This outlasts the pause after a restart.
+    drop(acquire(rival.mutex("free").unwrap()).await);
+    let attempt = rival.mutex("order").unwrap().try_acquire().await;
+    assert!(attempt.unwrap().is_none());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_outlasts_the_server_that_evicted_its_lock() {
+    let (server, _) = with_evicted_reservation().await;
+    let successor = start("volatile-lru");
+    let copies: Vec<u8> = server.query(&["DUMP", COPIES]);
+
+    let restore = redis::cmd("RESTORE").arg((COPIES, 0, copies)).clone();
+    restore.exec(&mut successor.connection()).unwrap();
+
+    assert_reserved(&successor).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_outlasts_a_change_to_noeviction() {
+    let (server, _) = with_evicted_reservation().await;
+
+    server.query::<()>(&["CONFIG", "SET", "maxmemory-policy", "noeviction"]);
+
+    assert_reserved(&server).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reservation_is_renewed_with_full_memory() {
+    let (server, claim) = with_evicted_reservation().await;
+    let client = connect(&server).await;
+
+    server.query::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
+
+    let hold = client.detached_hold("order", claim).unwrap();
+    assert!(hold.renew(TTL).await.unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn user_without_info_sees_an_evicted_lock() {
+    let (server, _) = with_evicted_reservation().await;
+    server.query::<()>(&["ACL", "SETUSER", "default", "-info"]);
+
+    let monitor = Client::builder().read_only(true);
+    let monitor = monitor.connect(&server.plain_url()).await.unwrap();
+
+    assert_eq!(monitor.inspect("order").await.unwrap().holders.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

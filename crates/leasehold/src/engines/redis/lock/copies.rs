@@ -8,7 +8,8 @@ use super::locks::Locks;
 use crate::engine::{Operation, Request};
 use crate::engines::redis::transport::connection::Connection;
 use crate::engines::redis::transport::errors::CommandError;
-use crate::engines::redis::transport::handshake::info_field;
+use crate::engines::redis::transport::eviction::has_evicted;
+use crate::engines::redis::transport::node::Node;
 use crate::engines::redis::transport::script::single_reply;
 use crate::engines::redis::transport::servers::Servers;
 use leasehold_core::{Instant, ResourceName};
@@ -17,13 +18,20 @@ use leasehold_wire::{Call, Record};
 use redis::cmd;
 use std::sync::Arc;
 
+/// No server has this `run_id`, so a copy with it is always restored.
+const UNKNOWN_RUN: &str = "?";
+
 impl Locks {
     pub(super) fn keeps_copies(&self, resource: &ResourceName) -> bool {
+        self.node_with_copies(resource).is_some()
+    }
+
+    fn node_with_copies(&self, resource: &ResourceName) -> Option<Arc<Node>> {
         match &self.servers {
-            Servers::One(node) => node.keeps_copies(),
+            Servers::One(node) => node.keeps_copies().then(|| Arc::clone(node)),
             Servers::Cluster(cluster) => {
                 let owner = cluster.owner(self.slot(resource));
-                owner.is_ok_and(|node| node.keeps_copies())
+                owner.ok().filter(|node| node.keeps_copies())
             }
         }
     }
@@ -41,9 +49,9 @@ impl Locks {
 
     fn with_marked_copies(&self, resource: &ResourceName, call: Call, is_detached: bool) -> Call {
         // A read-only client has no recoveries, and restores nothing.
-        if !self.keeps_copies(resource) || self.recovery.get().is_none() {
+        let (Some(node), Some(_)) = (self.node_with_copies(resource), self.recovery.get()) else {
             return call;
-        }
+        };
 
         let keys = CopyKeys {
             copies: self.space.copies(resource),
@@ -52,7 +60,9 @@ impl Locks {
                 Servers::Cluster(_) => None,
             },
         };
-        call.with_copies(keys, is_detached)
+        let conn = node.driver_conn().ok();
+        let run_id = conn.as_ref().and_then(|conn| conn.run_id());
+        call.with_copies(keys, run_id.unwrap_or(UNKNOWN_RUN), is_detached)
     }
 
     /// Like [`read_lock`], but shows an evicted lock as a script would restore it. Writes nothing.
@@ -63,7 +73,9 @@ impl Locks {
         deadline: Instant,
     ) -> Result<LockSnapshot, CommandError> {
         let keys = self.space.keys(resource);
-        let copy = self.keeps_copies(resource).then(|| {
+        // A user without `INFO` sees neither the run nor the policy.
+        let may_have_copy = self.keeps_copies(resource) || conn.run_id().is_none();
+        let copy = may_have_copy.then(|| {
             let mut read = cmd("HMGET");
             read.arg(self.space.copies(resource));
             read.arg(STATE_FIELD).arg(&keys.lock);
@@ -75,13 +87,16 @@ impl Locks {
             Some(values) => single_reply(values.await, "HMGET").ok(),
             None => None,
         };
-        let Some(copy) = reply.and_then(|reply| LockCopy::read(&reply, snapshot.view.now_us))
+        let run_id = conn.run_id().unwrap_or(UNKNOWN_RUN);
+        let Some(copy) =
+            reply.and_then(|reply| LockCopy::read(&reply, run_id, snapshot.view.now_us))
         else {
             return Ok(snapshot);
         };
 
         let holder = &mut snapshot.view.holder;
-        if holder.record == Record::Free && (copy.has_evicted || has_evicted(conn, deadline).await)
+        if holder.record == Record::Free
+            && (copy.may_be_evicted || may_have_evicted(conn, deadline).await)
         {
             *holder = copy.state.clone();
         }
@@ -90,8 +105,8 @@ impl Locks {
     }
 }
 
-async fn has_evicted(conn: &Connection, deadline: Instant) -> bool {
+async fn may_have_evicted(conn: &Connection, deadline: Instant) -> bool {
     let values = conn.request(&[cmd("INFO").arg("stats").clone()], deadline);
-    let count = single_reply(values.await, "INFO").map(|info| info_field(&info, "evicted_keys"));
-    !matches!(count, Ok(Some(count)) if count == "0")
+    let stats = single_reply(values.await, "INFO").ok();
+    stats.as_ref().and_then(has_evicted).unwrap_or(true)
 }

@@ -4,10 +4,10 @@ use super::config::Target;
 use super::connection::Connection;
 use super::handshake::info_field;
 use super::node::IO_TIMEOUT;
-use super::script::single_reply;
+use super::script::to_replies;
 use crate::runtime::Runtime;
 use leasehold_wire::Reply;
-use redis::cmd;
+use redis::{Cmd, cmd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -19,26 +19,35 @@ pub(crate) enum Eviction {
     /// This user cannot see the policy.
     Unknown,
     Never,
+    /// It evicts no more, but some locks may still exist only as copies.
+    Formerly,
     /// The name of the policy.
     Policy(String),
 }
 
 impl Eviction {
-    /// Reads the reply to `INFO memory`.
-    pub(super) fn read(memory: &Reply) -> Eviction {
+    pub(super) fn queries() -> [Cmd; 2] {
+        ["memory", "stats"].map(|section| cmd("INFO").arg(section).clone())
+    }
+
+    /// Reads the replies to [`Eviction::queries`].
+    pub(super) fn read(memory: &Reply, stats: &Reply) -> Eviction {
         let Some(policy) = info_field(memory, "maxmemory_policy") else {
             return Eviction::Unknown;
         };
 
         let has_limit = info_field(memory, "maxmemory").is_some_and(|limit| limit != "0");
-        if !has_limit || policy.is_empty() || policy == "noeviction" {
-            return Eviction::Never;
+        if has_limit && !policy.is_empty() && policy != "noeviction" {
+            Eviction::Policy(policy)
+        } else if has_evicted(stats) == Some(true) {
+            Eviction::Formerly
+        } else {
+            Eviction::Never
         }
-        Eviction::Policy(policy)
     }
 
-    pub(super) fn is_possible(&self) -> bool {
-        matches!(self, Eviction::Policy(_))
+    pub(super) fn needs_copies(&self) -> bool {
+        matches!(self, Eviction::Policy(_) | Eviction::Formerly)
     }
 
     /// Returns a warning if an eviction can give a lock a second holder.
@@ -55,6 +64,11 @@ impl Eviction {
     }
 }
 
+/// Reads the reply to `INFO stats`.
+pub(crate) fn has_evicted(stats: &Reply) -> Option<bool> {
+    info_field(stats, "evicted_keys").map(|count| count != "0")
+}
+
 impl Target {
     /// True if the [copies](leasehold_wire::copies) keep locks exclusive under this policy. On a
     /// Cluster, nothing shows that they were evicted themselves.
@@ -64,15 +78,17 @@ impl Target {
     }
 }
 
-/// Keeps `may_evict` up to date, until the future is dropped.
-pub(super) async fn poll_policy(runtime: &Runtime, conn: &Connection, may_evict: &AtomicBool) {
+/// Keeps `needs_copies` up to date, until the future is dropped.
+pub(super) async fn poll_policy(runtime: &Runtime, conn: &Connection, needs_copies: &AtomicBool) {
     loop {
         runtime.sleep(POLL_INTERVAL).await;
 
-        let info = cmd("INFO").arg("memory").clone();
-        let values = conn.request(&[info], runtime.now() + IO_TIMEOUT).await;
-        if let Ok(memory) = single_reply(values, "INFO") {
-            may_evict.store(Eviction::read(&memory).is_possible(), Ordering::Relaxed);
+        let values = conn.request(&Eviction::queries(), runtime.now() + IO_TIMEOUT);
+        if let Ok([memory @ Reply::Bytes(_), stats]) = to_replies(values.await).as_deref() {
+            needs_copies.store(
+                Eviction::read(memory, stats).needs_copies(),
+                Ordering::Relaxed,
+            );
         }
     }
 }

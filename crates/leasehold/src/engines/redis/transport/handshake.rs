@@ -250,7 +250,8 @@ impl Handshaker<'_> {
         self.check_mode(hello.as_ref())?;
 
         // INFO and SCRIPT LOAD may be forbidden. Each script's source is then sent on first use.
-        let mut requests = vec![command(&["INFO", "server"]), command(&["INFO", "memory"])];
+        let mut requests = vec![command(&["INFO", "server"])];
+        requests.extend(Eviction::queries());
         requests
             .extend(preloaded_scripts().map(|script| command(&["SCRIPT", "LOAD", script.source])));
         requests.push(command(&DeleteIfEqual::QUERY));
@@ -315,7 +316,7 @@ impl Handshaker<'_> {
         self.connection
             .prepare_for_locks(self.target.space.clone(), features);
 
-        let eviction = Eviction::read(&results[1]);
+        let eviction = Eviction::read(&results[1], &results[2]);
         Ok(Handshake {
             counter,
             subscribed,

@@ -8,7 +8,7 @@ pub(super) mod confirmations;
 pub(super) mod connection;
 pub(super) mod counter_raises;
 pub(super) mod errors;
-mod eviction;
+pub(crate) mod eviction;
 pub(super) mod failover;
 mod fallback_clients;
 pub(super) mod features;

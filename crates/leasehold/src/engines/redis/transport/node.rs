@@ -87,7 +87,7 @@ pub(crate) struct Node {
     pub(crate) confirmations: Arc<Confirmations>,
     /// Whether `replicas=auto` has a replica to wait for.
     pub(crate) replicas: Arc<ReplicaSurvey>,
-    may_evict: Arc<AtomicBool>,
+    needs_copies: Arc<AtomicBool>,
     /// Notified when the sentinels name a new primary.
     primary_moved: Arc<Notify>,
     watch: Arc<DeadlineWatch>,
@@ -165,7 +165,7 @@ impl Node {
             closed: CancellationToken::new(),
             confirmations: Arc::default(),
             replicas: Arc::default(),
-            may_evict: Arc::default(),
+            needs_copies: Arc::default(),
             primary_moved: Arc::default(),
         })
     }
@@ -230,13 +230,13 @@ impl Node {
         let replicas = Arc::clone(&self.replicas);
 
         let should_poll = target.may_keep_copies && *eviction != Eviction::Unknown;
-        let may_evict = Arc::clone(&self.may_evict);
-        may_evict.store(eviction.is_possible(), Ordering::Relaxed);
+        let needs_copies = Arc::clone(&self.needs_copies);
+        needs_copies.store(eviction.needs_copies(), Ordering::Relaxed);
 
         async move {
             let Surveyor { runtime, conn, .. } = &surveyor;
             let surveys = should_survey.then(|| replicas.run(&surveyor));
-            let polls = should_poll.then(|| eviction::poll_policy(runtime, conn, &may_evict));
+            let polls = should_poll.then(|| eviction::poll_policy(runtime, conn, &needs_copies));
             join(OptionFuture::from(surveys), OptionFuture::from(polls)).await;
         }
     }
@@ -249,7 +249,7 @@ impl Node {
                 .as_ref()
                 .is_some_and(|one| one.is_denied())
         };
-        self.target.may_keep_copies && self.may_evict.load(Ordering::Relaxed) && !is_denied()
+        self.target.may_keep_copies && self.needs_copies.load(Ordering::Relaxed) && !is_denied()
     }
 
     fn spawn_watchers(self: &Arc<Node>) {
