@@ -435,7 +435,7 @@ mod tests {
         let page = render(&render_traffic(TEMPLATE, &[]), &all);
 
         assert!(page.contains("which is 2.0 (0.50–3.0) times"), "{page}");
-        assert_eq!(page.matches("2.0 (0.50–3.0)").count(), 57);
+        assert_eq!(page.matches("2.0 (0.50–3.0)").count(), 60);
         assert!(!page.contains('{'), "{page}");
     }
 
