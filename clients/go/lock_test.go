@@ -202,10 +202,20 @@ func TestLogHasGrantsLossesAndOtherCapacities(t *testing.T) {
 	log.await(t, "lock=pool in_use=2 wanted=5")
 }
 
-func TestDefaultStoreWarns(t *testing.T) {
+func TestMissingURLIsAnError(t *testing.T) {
+	_, err := connect(t, "").Lock(t.Context(), "a")
+
+	wantError(t, err, leasehold.ErrInvalid)
+	wantText(t, err.Error(), "LEASEHOLD_URL")
+}
+
+func TestDefaultStoreOfASharedAgentWarns(t *testing.T) {
 	for _, name := range []string{"HOME", "XDG_STATE_HOME", "XDG_RUNTIME_DIR", "XDG_CONFIG_HOME"} {
 		t.Setenv(name, t.TempDir())
 	}
+	socket := socketPath(t)
+	startSharedAgent(t, socket)
+	t.Setenv("LEASEHOLD_AGENT", socket)
 	var log logBuffer
 
 	granted(t)(connect(t, "", log.option()).Lock(t.Context(), "a"))

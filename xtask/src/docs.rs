@@ -309,6 +309,8 @@ fn run_block(root: &Path, tmp_dir: &Path, document: &str, block: &Block) -> io::
         for name in [
             "LEASEHOLD_URL",
             "LEASEHOLD_HELD",
+            "LEASEHOLD_AGENT",
+            "KUBERNETES_SERVICE_HOST",
             "XDG_STATE_HOME",
             "XDG_RUNTIME_DIR",
             "XDG_CONFIG_HOME",

@@ -374,12 +374,9 @@ test("a cooldown that was not stored causes a warning", async () => {
   assert.match(warning, /the cooldown of job may not have been stored/);
 });
 
-test("without a URL, the client warns that its locks are local", async () => {
-  const warning = await runAlone(async ({ connect }, home) => {
-    Object.assign(process.env, { HOME: home, XDG_STATE_HOME: home, XDG_RUNTIME_DIR: home });
-    process.on("warning", ({ name, message }) => console.log(name, message));
-    await connect().using("a", () => {});
-  }, newFolder());
-
-  assert.match(warning, /^LeaseholdWarning no store URL/);
+test("without a URL, a lock fails", async () => {
+  await assert.rejects(
+    connect().using("a", () => assert.fail("it has run")),
+    /LEASEHOLD_URL.*sqlite:.*memory:/,
+  );
 });

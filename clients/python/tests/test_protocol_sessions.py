@@ -78,12 +78,13 @@ def test_a_mistake_is_not_waited_for(port: int, tmp_path: Path) -> None:
             assert answer["error"] == error
 
 
-@pytest.mark.parametrize("url", [None, "sqlite:"])
-def test_hello_says_if_no_store_was_named(url: str | None) -> None:
+@pytest.mark.parametrize("url", [None, "sqlite:", "memory:"])
+def test_hello_needs_a_store(url: str | None) -> None:
     pipes = Pipes()
     answer = pipes.ask(id=1, do="hello", version=2, url=url)
     pipes.close()
-    assert answer.get("default_store") == (True if url is None else None)
+    assert answer.get("error") == ("config" if url is None else None)
+    assert "default_store" not in answer
 
 
 REQUESTS: list[Message] = [

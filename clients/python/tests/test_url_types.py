@@ -74,3 +74,9 @@ def test_a_false_value_selects_the_default_store(
 
     with leasehold_lock.connect(value, fallback=value) as locks, locks.lock(name):
         assert file.exists()
+
+
+@pytest.mark.parametrize("value", [None, ""])
+def test_a_missing_url_is_an_error(name: str, value: str | None) -> None:
+    with pytest.raises(leasehold_lock.InvalidRequest, match=r"LEASEHOLD_URL.*sqlite:.*memory:"):
+        leasehold_lock.connect(value).lock(name).acquire()

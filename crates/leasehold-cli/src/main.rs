@@ -28,8 +28,11 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let argv: Vec<OsString> = std::env::args_os().collect();
-    let code = run(&argv);
+    let argv = os::command_line::original();
+    #[cfg(target_os = "linux")]
+    os::command_line::erase_passwords();
+
+    let code = run(argv);
     stderr::flush_before_exit();
     code
 }
@@ -57,15 +60,20 @@ fn run(argv: &[OsString]) -> ExitCode {
     }
 
     match args::Cli::try_parse_from(argv) {
-        Ok(cli) => {
-            let mut warnings = args::names::name_warnings(&cli.command, argv);
-            warnings.extend(args::names::member_warning(&cli.command));
-            for warning in warnings {
-                stderr::print_message(format_args!("warning: {warning}"));
-            }
+        Ok(cli) => match args::names::check_names(&cli.command, argv) {
+            Ok(mut warnings) => {
+                warnings.extend(args::names::member_warning(&cli.command));
+                for warning in warnings {
+                    stderr::print_message(format_args!("warning: {warning}"));
+                }
 
-            commands::execute(cli.command).exit()
-        }
+                commands::execute(cli.command).exit()
+            }
+            Err(message) => {
+                stderr::print_message(message);
+                usage_error(argv)
+            }
+        },
         // Help and version are requested output, not errors.
         Err(error) if !error.use_stderr() => {
             let _ = error.print();
@@ -76,15 +84,16 @@ fn run(argv: &[OsString]) -> ExitCode {
                 Some(hint) => stderr::print_message(hint),
                 None => drop(error.print()),
             }
-
-            // Scripts pass the output of `acquire` to `eval`, which would succeed if it were empty.
-            if argv.get(1).is_some_and(|arg| arg == "acquire")
-                && !argv.iter().any(|arg| arg == "--json")
-            {
-                let _ = commands::acquire::fail_eval(exit::USAGE);
-            }
-
-            exit::USAGE.into()
+            usage_error(argv)
         }
     }
+}
+
+fn usage_error(argv: &[OsString]) -> ExitCode {
+    // Scripts pass the output of `acquire` to `eval`, which would succeed if it were empty.
+    if argv.get(1).is_some_and(|arg| arg == "acquire") && !argv.iter().any(|arg| arg == "--json") {
+        let _ = commands::acquire::fail_eval(exit::USAGE);
+    }
+
+    exit::USAGE.into()
 }

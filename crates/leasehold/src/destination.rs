@@ -420,12 +420,15 @@ mod tests {
         let cases = recorded();
         assert!(cases.len() > 300);
 
+        let mut differences = String::new();
         for (text, expected) in cases {
             let actual = describe(&text, &context);
 
-            let result = actual.as_deref().unwrap_or("rejected");
-            assert_eq!(result, expected, "{text:?}: {actual:?}");
+            if actual.as_deref().unwrap_or("rejected") != expected {
+                differences += &format!("{text:?}\n  {expected}\n  {actual:?}\n");
+            }
         }
+        assert!(differences.is_empty(), "{differences}");
     }
 
     /// The CLI passes its URL to the library and to the keeper as text.

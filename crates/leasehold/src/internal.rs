@@ -4,7 +4,7 @@ pub use crate::engine::{ClientUsage, FirstPause, LockUsage, Usage};
 #[cfg(feature = "redis")]
 pub use crate::engines::redis::redlock::servers as redlock_servers;
 #[cfg(feature = "sqlite")]
-pub use crate::engines::sqlite::default_path;
+pub use crate::engines::sqlite::{default_path, second_default_file};
 pub use crate::error::ErrorCause;
 #[cfg(feature = "diagnose")]
 pub use crate::finding::text;

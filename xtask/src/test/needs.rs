@@ -67,9 +67,8 @@ pub fn of_rust_group(name: &str) -> Needs {
             &[&SQL, &[Pgbouncer]]
         }
         "many_locks" | "units" => &[&SQL, &[Pgbouncer, Redis]],
-        "database_errors" | "database_limits" | "database_settings" | "restores" => {
-            &[&SQL, &[Pgbouncer]]
-        }
+        "database_errors" | "database_limits" | "database_settings" => &[&SQL, &[Pgbouncer]],
+        "restores" => &[&SQL, &[Etcd, Pgbouncer]],
         "deleted_records" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Pgbouncer]],
         "migrations" => &[&SQL, &[Maven, Python]],
         "doctor" => &[&SQL, &[Redis, Lua, Openssl, Pgbouncer, Sqlite]],

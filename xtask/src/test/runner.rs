@@ -154,7 +154,9 @@ impl GroupRun<'_> {
             .configure(command, &self.group.needs.tools())?;
         command
             .env("TMPDIR", self.temp_dir)
-            .env_remove("LEASEHOLD_URL");
+            .env_remove("LEASEHOLD_URL")
+            .env_remove("LEASEHOLD_AGENT")
+            .env_remove("KUBERNETES_SERVICE_HOST");
 
         // Such a test may take very long without hanging, so it is named but not stopped.
         let may_be_slow = self.setup.long || self.group.lane(false) == Lane::Background;

@@ -16,7 +16,7 @@ from ._lock import DetachedLock, Lock, Scope
 from ._members import unique_members
 from ._options import Duration, Terms, fields
 from ._os import system
-from ._pool import Pool, own_agent, warn_of_default_store
+from ._pool import Pool, own_agent
 from ._protocol import Message
 from ._threads import run
 
@@ -167,7 +167,7 @@ def connect(
 ) -> Locks:
     """Return the locks in the store that `url` names, such as redis://HOST.
 
-    Default: LEASEHOLD_URL, or else a file of this user on this host. `fallback` names a database
+    Default: LEASEHOLD_URL, or else the store of a shared agent. `fallback` names a database
     that serves while Redis is down; default: LEASEHOLD_FALLBACK, and "none" for none. `leasehold
     list` shows `label` to others. `agent` is the socket of an agent that several processes share;
     default: LEASEHOLD_AGENT, or else an agent of this process. Nothing is connected before the
@@ -182,10 +182,7 @@ def connect(
     if fallback and not _is_text(fallback):
         raise TypeError(f"fallback must be a URL string, got {type(fallback).__name__}")
 
-    url = url or os.environ.get("LEASEHOLD_URL") or url
-    if url == "":
-        warn_of_default_store(is_url_empty=True)
-
+    url = url or os.environ.get("LEASEHOLD_URL")
     fallback = fallback or os.environ.get("LEASEHOLD_FALLBACK")
     hello: Message = {"url": url and _absolute_url(url), "label": label}
     hello |= {"no_fallback": True} if fallback == "none" else {"fallback": fallback}

@@ -213,21 +213,14 @@ def _again(path: str | None, hello: Message, credentials: CredentialProvider | N
 
 
 def _on_hello(response: Message) -> None:
-    if response.get("default_store"):
-        warn_of_default_store()
-
-
-def warn_of_default_store(*, is_url_empty: bool = False) -> None:
-    """Warn, once, that locks are in the local default file. An empty URL is always a mistake."""
+    """Warn, once, that a shared agent keeps the locks in its default file."""
     global _has_warned
-    if is_url_empty:
-        log.warning("the URL of the store is empty, so locks may exclude no other host")
-    elif not _has_warned:
+    if response.get("default_store") and not _has_warned:
+        _has_warned = True
         log.warning(
             "no store is configured, so locks are in a file of this user on this host only, and "
             "exclude no other host or container: pass a URL to connect(), or set LEASEHOLD_URL"
         )
-    _has_warned = True
 
 
 own_agent = Agent()

@@ -124,7 +124,7 @@ pub struct StoreArgs {
     /// then gives no mutual exclusion between processes.
     #[arg(long, value_name = "URL")]
     pub fallback: Option<String>,
-    /// Print only errors, and warnings about a wrong or unreachable store
+    /// Print only errors and warnings
     #[arg(short, long)]
     pub quiet: bool,
 }

@@ -1,6 +1,7 @@
 //! Detects lock names on a command line that are probably mistyped options, or badly pasted.
 //!
-//! Any text is a valid name, so these are warnings.
+//! Any text is a valid name, so most of these are warnings. A command that takes a lock fails for
+//! the two mistakes that nobody sees: a typographic dash, and a zero-width space.
 //!
 //! Any word that is not an option or its value is a name, so `--min-hold 1h 30m` makes `run` take a
 //! lock `30m`. Each `with_`, `without_` and `as_` method recognizes one such mistake, and returns
@@ -12,6 +13,7 @@ use crate::output::invisible;
 use crate::output::stderr::printable;
 use clap::{Arg, CommandFactory};
 use std::ffi::OsString;
+use std::slice;
 
 /// What word processors and wikis make of `-` and `--`.
 const DASHES: [char; 7] = ['‐', '‑', '‒', '–', '—', '―', '−'];
@@ -20,17 +22,20 @@ const DASHES: [char; 7] = ['‐', '‑', '‒', '–', '—', '―', '−'];
 const QUOTES: [char; 8] = ['“', '”', '„', '‘', '’', '‚', '«', '»'];
 
 /// Returns a warning with the likely intent for each suspicious name. `command` is `argv`, parsed.
-pub fn name_warnings(command: &Command, argv: &[OsString]) -> Vec<String> {
+///
+/// # Errors
+/// The message for a name that is certainly a mistake.
+pub fn check_names(command: &Command, argv: &[OsString]) -> Result<Vec<String>, String> {
     let names = names_to_check(command);
     // A single ASCII name has none of these mistakes, so the usual command line does not pay for
     // building clap's table of options again.
     if names.len() < 2 && names.iter().all(|name| name.is_ascii()) {
-        return Vec::new();
+        return Ok(Vec::new());
     }
 
     let cli = Cli::command();
     let Some(subcommand) = argv.get(1).and_then(|name| cli.find_subcommand(name)) else {
-        return Vec::new();
+        return Ok(Vec::new());
     };
     let words = argv[2..]
         .iter()
@@ -44,6 +49,24 @@ pub fn name_warnings(command: &Command, argv: &[OsString]) -> Vec<String> {
     };
 
     let positions = line.name_positions();
+    // The other commands must still reach a lock that a program has taken under such a name.
+    if matches!(
+        command,
+        Command::Run(_) | Command::Elect(_) | Command::Acquire(_)
+    ) {
+        for &at in &positions {
+            if let Some(intent) = line
+                .with_plain_dashes(at)
+                .or_else(|| line.without_zero_width(at))
+            {
+                let name = &line.words[at];
+                return Err(printable(&format!(
+                    "{name} would be taken as a lock name; did you mean {intent}?"
+                )));
+            }
+        }
+    }
+
     let warning = |&at: &usize| {
         let intent = line.likely_intent(at, &positions)?;
         let name = &line.words[at];
@@ -51,32 +74,30 @@ pub fn name_warnings(command: &Command, argv: &[OsString]) -> Vec<String> {
             "{name} is taken as a lock name; did you mean {intent}?"
         )))
     };
-    positions.iter().filter_map(warning).collect()
+    Ok(positions.iter().filter_map(warning).collect())
 }
 
 /// Returns a warning for a suspicious member of a pool.
 pub fn member_warning(command: &Command) -> Option<String> {
     match command {
-        Command::Run(args) if !args.store.quiet => args.pool.warning(),
-        Command::Acquire(args) if !args.store.quiet => args.pool.warning(),
+        Command::Run(args) => args.pool.warning(),
+        Command::Acquire(args) => args.pool.warning(),
         _ => None,
     }
 }
 
 fn names_to_check(command: &Command) -> &[String] {
-    let (names, store) = match command {
-        Command::Run(args) => (&args.names[..], &args.store),
-        Command::Elect(args) => (std::slice::from_ref(&args.name), &args.store),
-        Command::Acquire(args) => (std::slice::from_ref(&args.name), &args.store),
-        Command::Renew(args) => (std::slice::from_ref(&args.name), &args.store),
-        Command::Release(args) => (std::slice::from_ref(&args.name), &args.store),
-        Command::Inspect(args) => (std::slice::from_ref(&args.name), &args.store),
-        Command::Watch(args) => (std::slice::from_ref(&args.name), &args.store),
-        Command::Resize(args) => (std::slice::from_ref(&args.name), &args.store),
-        _ => return &[],
-    };
-
-    if store.quiet { &[] } else { names }
+    match command {
+        Command::Run(args) => &args.names,
+        Command::Elect(args) => slice::from_ref(&args.name),
+        Command::Acquire(args) => slice::from_ref(&args.name),
+        Command::Renew(args) => slice::from_ref(&args.name),
+        Command::Release(args) => slice::from_ref(&args.name),
+        Command::Inspect(args) => slice::from_ref(&args.name),
+        Command::Watch(args) => slice::from_ref(&args.name),
+        Command::Resize(args) => slice::from_ref(&args.name),
+        _ => &[],
+    }
 }
 
 /// The words between the subcommand and `--`, and the options of that subcommand.
@@ -149,7 +170,14 @@ impl CommandLine<'_> {
         ))
     }
 
-    /// Handles a name with a zero-width space.
+    /// Handles a name with a character that takes no room at all, unlike a no-break space.
+    fn without_zero_width(&self, at: usize) -> Option<String> {
+        let (stray, _) = invisible::find_stray(&self.words[at])?;
+        let has_no_width = matches!(stray, '\u{200b}' | '\u{2060}' | '\u{feff}');
+        self.without_invisible(at).filter(|_| has_no_width)
+    }
+
+    /// Handles a name with any invisible character.
     fn without_invisible(&self, at: usize) -> Option<String> {
         let (stray, visible) = invisible::find_stray(&self.words[at])?;
         Some(format!(
@@ -245,12 +273,16 @@ mod tests {
     use clap::Parser;
 
     fn warnings(line: &str) -> Vec<String> {
+        check(line).unwrap()
+    }
+
+    fn check(line: &str) -> Result<Vec<String>, String> {
         let argv: Vec<OsString> = format!("leasehold {line}")
             .split(' ')
             .map(Into::into)
             .collect();
         let cli = Cli::try_parse_from(&argv).unwrap_or_else(|error| panic!("{line}: {error}"));
-        name_warnings(&cli.command, &argv)
+        check_names(&cli.command, &argv)
     }
 
     #[test]
@@ -271,17 +303,7 @@ mod tests {
                 "30",
                 "--wait \"1h 30 min\"",
             ),
-            (
-                "run import –wait 0s -- true",
-                "–wait",
-                "--wait, with plain hyphens",
-            ),
-            (
-                "run import —-ttl=5m -- true",
-                "—-ttl=5m",
-                "--ttl=5m, with plain hyphens",
-            ),
-            ("run import –q -- true", "–q", "-q, with plain hyphens"),
+            ("inspect –q", "–q", "-q, with plain hyphens"),
             (
                 "run “report” -- true",
                 "“report”",
@@ -322,6 +344,22 @@ mod tests {
     }
 
     #[test]
+    fn mistake_that_nobody_sees_is_an_error() {
+        for (line, intent) in [
+            ("run import –wait 0s -- true", "--wait, with plain hyphens"),
+            ("run a —-ttl=5m -- true", "--ttl=5m, with plain hyphens"),
+            ("run import –q -- true", "-q, with plain hyphens"),
+            ("elect a\u{200b} -q -- true", "character U+200B"),
+            ("acquire \u{feff}a", "character U+FEFF"),
+        ] {
+            let message = check(line).unwrap_err();
+
+            assert!(message.ends_with(&format!("{intent}?")), "{message}");
+        }
+        assert_eq!(warnings("release a\u{200b} --force").len(), 1);
+    }
+
+    #[test]
     fn ordinary_names_cause_no_warning() {
         for line in [
             "run account:3 account:7 --ttl 1h -- sleep 30m",
@@ -335,7 +373,7 @@ mod tests {
             "run wait ttl label=a -- true",
             "run --shared true -- true",
             "run l’été users’ 2024–2025 –draft größe -- true",
-            "run report --min-hold 1h 30m --quiet -- true",
+            "run ภาษา\u{200b}ไทย -- true",
             "resize größe 5",
         ] {
             assert_eq!(warnings(line), Vec::<String>::new(), "{line}");

@@ -10,7 +10,7 @@ use crate::output::fault::{Fault, os_fault};
 use crate::output::stdout::{print, to_json, write_all};
 use crate::output::view::millis;
 use crate::store::client::{block_on, disconnect};
-use crate::store::{Store, warn_of_local_cooldown};
+use crate::store::{Store, reject_local_cooldown};
 use leasehold::internal::text::quoted;
 use leasehold::{Detached, LockPool};
 use serde::Serialize;
@@ -121,8 +121,8 @@ fn try_acquire(args: &Acquire) -> Result<AcquireOutput, Fault> {
     }
 
     let options = args.store.to_options();
+    reject_local_cooldown(&options, args.policy.min_hold)?;
     let store = Store::choose(&options)?;
-    warn_of_local_cooldown(&options, args.policy.min_hold);
     if store.fallback().is_some() {
         let message = "with a fallback, a lock cannot outlive its process; put the steps into one `leasehold run`";
         return Err(Fault::usage(message));

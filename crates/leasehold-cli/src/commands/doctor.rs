@@ -6,16 +6,14 @@ use crate::checkup::run_checks;
 use crate::output::exit::Code;
 use crate::output::fault::Fault;
 use crate::output::stdout::{print_as, print_json};
-use crate::store::{Store, warn_of_ignored_agent};
+use crate::store::{Store, reject_ignored_agent};
 
 /// Runs the checks, and prints the findings.
 pub fn doctor(args: Doctor) -> Result<Code, Fault> {
     let options = args.store.to_options();
+    reject_ignored_agent(&options)?;
     let store = Store::choose_any(&options)?;
-    warn_of_ignored_agent(&options);
-    if !options.quiet {
-        store.warn_of_dropped_parts();
-    }
+    store.warn_of_dropped_parts();
 
     let report = match run_checks(&store, false) {
         Ok(checks) => Report::new(&store, checks),

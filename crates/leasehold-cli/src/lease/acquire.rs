@@ -135,7 +135,7 @@ impl<'a> LockClient<'a> {
         let (cause, intended) = unquoted.map_or(("white space surrounds", trimmed), |intended| {
             ("quotes surround", intended)
         });
-        if intended != name && !self.request.quiet {
+        if intended != name {
             print_message(format_args!(
                 "warning: {cause} the name, so this is a different lock from {intended}"
             ));
@@ -174,7 +174,6 @@ impl<'a> LockClient<'a> {
         let lock = build_lock(&client, name, &request.lock)?.full_ttl(true);
         if let Some(warning) = client.lock_warning(name)
             && request.members.is_none()
-            && !request.quiet
         {
             print_message(format_args!("warning: {warning}"));
         }
@@ -186,7 +185,6 @@ impl<'a> LockClient<'a> {
             .max(request.lock.lock_delay);
         if let Some(warning) = client.cooldown_warning(cooldown)
             && is_first
-            && !request.quiet
         {
             print_message(format_args!("warning: {warning}"));
         }
@@ -323,32 +321,18 @@ impl<'a> LockClient<'a> {
     }
 
     fn builder(&self) -> ClientBuilder {
-        let LockRequest {
-            waiting,
-            program,
-            quiet,
-            ..
-        } = self.request;
-
-        let builder = Client::builder()
-            .label(waiting.label.clone())
-            .program(program.clone())
-            .first_pause(self.first_pause.clone());
-        let builder = builder.observer(self.observer.clone());
-        if *quiet {
-            builder
-        } else {
-            builder.observer(Arc::new(CapacityWarning::default()))
-        }
+        Client::builder()
+            .label(self.request.waiting.label.clone())
+            .program(self.request.program.clone())
+            .first_pause(self.first_pause.clone())
+            .observer(self.observer.clone())
+            .observer(Arc::new(CapacityWarning::default()))
     }
 
     /// Prints each warning only once, since `elect` connects again for each term.
     fn print_store_warnings(&self, client: &Client) {
-        if !self.request.quiet {
-            client
-                .warnings()
-                .iter()
-                .for_each(|warning| self.store.warn_once(warning));
+        for warning in client.warnings() {
+            self.store.warn_once(&warning);
         }
     }
 

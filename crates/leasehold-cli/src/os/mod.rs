@@ -2,6 +2,7 @@
 //!
 //! `unix` and `windows` export the same items, except for those that only their keeper needs.
 
+pub mod command_line;
 pub mod json_lines;
 pub mod peer;
 pub mod procfs;

@@ -100,6 +100,14 @@ pub fn is_agent(process_name: &str, subcommand: &str) -> bool {
     matches!(process_name, "leasehold" | "leasehold-agent") && subcommand == "agent"
 }
 
+/// Returns where this process's command line begins in its memory.
+#[cfg(target_os = "linux")]
+pub fn own_arguments_address() -> Option<u64> {
+    let stat = fs::read_to_string("/proc/self/stat").ok()?;
+    let (_, tail) = stat.rsplit_once(") ")?;
+    tail.split(' ').nth(45)?.parse().ok()
+}
+
 fn read_file(pid: i32, name: &str) -> String {
     let bytes = fs::read(format!("/proc/{pid}/{name}"));
     String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()

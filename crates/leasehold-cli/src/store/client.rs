@@ -46,7 +46,7 @@ pub fn with_client<T>(
     request_once(store.connect_with(builder), async |client| {
         // Only the client that creates an SQL table can warn about its location.
         let is_sql = matches!(store.scheme(), Scheme::MySql | Scheme::Postgres);
-        if is_sql && !options.quiet {
+        if is_sql {
             for warning in client.warnings().iter() {
                 store.warn_once(warning);
             }

@@ -11,7 +11,7 @@ pub mod revoke;
 pub mod unreached;
 mod url_file;
 
-pub use default_file::{warn_of_ignored_agent, warn_of_local_cooldown};
+pub use default_file::{names_store, reject_ignored_agent, reject_local_cooldown};
 pub use fingerprint::stable_hash;
 
 use crate::args::options::StoreOptions;
@@ -19,7 +19,7 @@ use crate::os::shell::HOME_VARIABLE;
 use crate::output::fault::Fault;
 use crate::output::invisible::is_invisible;
 use crate::output::stderr::print_message;
-use leasehold::internal::default_path;
+use leasehold::internal::{default_path, second_default_file};
 use leasehold::url::{Scheme, Url};
 use leasehold::{Client, ClientBuilder, Error, EventKind, Fallback, LockEvent, Observer};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -65,20 +65,18 @@ impl Store {
     /// path of the lock file, unless the URL contains it.
     ///
     /// # Errors
-    /// Bad usage if a file cannot be read, the URL has no scheme, or the store is `memory:`.
+    /// Bad usage if a file cannot be read, the URL has no scheme, the store is `memory:`, or
+    /// the default file is probably not meant.
     pub fn choose(options: &StoreOptions) -> Result<Store, Fault> {
+        reject_ignored_agent(options)?;
         let store = Store::choose_any(options)?;
         if store.scheme() == Scheme::Memory {
             let reason = "memory: locks nothing here, since it exists only in this process; use sqlite:PATH or redis://HOST";
             return Err(Fault::usage(reason));
         }
 
-        warn_of_ignored_agent(options);
-        if !options.quiet {
-            store
-                .warnings
-                .iter()
-                .for_each(|warning| store.warn_once(warning));
+        for warning in &store.warnings {
+            store.warn_once(warning);
         }
         Ok(store)
     }
@@ -102,6 +100,10 @@ impl Store {
             }
         };
 
+        if url.is_none() {
+            default_file::check_host()?;
+        }
+
         // `sqlite:` without a path means the default file.
         let url = url.unwrap_or_else(|| Url::for_file(String::new()));
         let is_default_file = url.scheme() == Scheme::Sqlite && url.path().is_empty();
@@ -111,10 +113,11 @@ impl Store {
             Store::from_user_url(&url, options.quiet)
         };
 
-        // If this user's processes may use two default files, they do not exclude each other. So
-        // this warning is printed even with `--quiet`.
-        if is_default_file && let Some(warning) = default_file::second_file_warning() {
-            store.warn_once(&warning);
+        if is_default_file && let Some(second) = second_default_file() {
+            store.warn_once(&format!(
+                "processes without XDG_STATE_HOME, such as cron jobs, use {}, and their locks do not exclude these: set the same LEASEHOLD_URL for all",
+                second.display()
+            ));
         }
 
         // Remember `--url-file` only if a rotated password could be read from it later.
@@ -473,7 +476,8 @@ fn encode_path(path: &Path) -> String {
             text.push(c);
         }
     }
-    text
+    // That would look like a variable that was not expanded.
+    text.replace("${", "%24{")
 }
 
 #[cfg(test)]

@@ -57,6 +57,7 @@ const VERIFY_FULL: &str = "postgres://app@localhost:PORT/postgres?sslmode=verify
 #[test]
 fn modes_and_root_certificates_work_as_in_psql() {
     TestEnv::with_tls(&[]).assert_same_as_psql(&[
+        (BY_NAME, "", Encrypted),
         (BY_NAME, "PGSSLMODE=disable", Plain),
         (BY_NAME, "PGSSLMODE=prefer", Encrypted),
         (BY_NAME, "PGSSLMODE=required", Failed),
@@ -141,6 +142,7 @@ fn logins_over_tls_work_as_in_psql() {
             "PGSSLMODE=require PGSSLCERT=missing.crt",
             Unverified,
         ),
+        (BY_PASSWORD, "", Encrypted),
         (BY_PASSWORD, "PGCHANNELBINDING=require", Unverified),
         (
             BY_PASSWORD,
@@ -164,6 +166,7 @@ fn logins_over_tls_work_as_in_psql() {
 #[test]
 fn demand_for_encryption_never_ends_in_plain_text() {
     TestEnv::without_tls().assert_same_as_psql(&[
+        (BY_NAME, "", Plain),
         (KEYWORDS, "", Plain),
         (KEYWORDS, "PGGSSENCMODE=disable", Plain),
         (BY_NAME, "PGSSLROOTCERT=ca.crt", Plain),
@@ -197,7 +200,6 @@ fn url_keeps_its_meaning_where_psql_differs() {
     let env = TestEnv::with_tls(&[]);
 
     for (setup, with_psql) in [
-        ((BY_NAME, "", Plain), Encrypted),
         ((REQUIRE, "", Failed), Encrypted),
         ((REQUIRE, "PGSSLMODE=require", Failed), Encrypted),
         (

@@ -1,19 +1,33 @@
-//! Two hosts can see whether they share their locks, and are warned of settings that split them.
+//! Two hosts can see whether they share their locks, and settings that split them fail or warn.
 
 use crate::support::agent::Agent;
 use crate::support::server::Server;
 use crate::support::verify::start_cluster;
-use crate::support::{TestDir, code, err, out, wait_for};
+use crate::support::{Process, TestDir, code, err, out, wait_for, wait_for_file};
 use leasehold_testkit::postgres::PostgresServer;
 use leasehold_testkit::redis::RedisServer;
 use serde_json::json;
+use std::process::Output;
 
 const FALLBACK_WARNING: &str = "other clients use this Redis with a fallback";
 
-/// Returns the messages of a successful run. `environment` has words of the form `NAME=VALUE`.
+/// Returns the messages of a successful run.
 fn run_messages(url: &str, environment: &str) -> String {
+    let output = run_job(url, environment);
+    assert_eq!(code(&output), 0, "{url} {environment}: {output:?}");
+    err(&output)
+}
+
+fn run_error(url: &str, environment: &str) -> String {
+    let output = run_job(url, environment);
+    assert_eq!(code(&output), 64, "{url} {environment}: {output:?}");
+    err(&output)
+}
+
+/// `environment` has words of the form `NAME=VALUE`.
+fn run_job(url: &str, environment: &str) -> Output {
     let dir = TestDir::new();
-    let mut command = dir.leasehold(&["run", "job", "--url", url, "--", "true"]);
+    let mut command = dir.leasehold(&["run", "job", "-q", "--url", url, "--", "true"]);
     for name in ["PGDATABASE", "PGUSER", "PGSERVICE"] {
         command.env_remove(name);
     }
@@ -23,9 +37,7 @@ fn run_messages(url: &str, environment: &str) -> String {
             .filter_map(|word| word.split_once('=')),
     );
 
-    let output = command.output().unwrap();
-    assert_eq!(code(&output), 0, "{url} {environment}: {output:?}");
-    err(&output)
+    command.output().unwrap()
 }
 
 fn doctor_report(url: &str) -> String {
@@ -96,7 +108,7 @@ fn doctor_names_the_database_of_a_server_that_hides_its_id() {
 }
 
 #[test]
-fn libpq_variable_warns_only_if_it_selects_other_locks() {
+fn libpq_variable_matters_only_if_it_selects_other_locks() {
     let server = PostgresServer::start();
     server.query("CREATE ROLE shop LOGIN SUPERUSER");
     let messages = |url: &str, environment| {
@@ -104,8 +116,10 @@ fn libpq_variable_warns_only_if_it_selects_other_locks() {
         run_messages(&url, environment)
     };
 
+    let url = format!("postgres://postgres@127.0.0.1:{}", server.port());
+    assert!(run_error(&url, "PGDATABASE=shop").contains("PGDATABASE is set, but"));
+
     for (url, environment) in [
-        ("postgres://postgres@HOST", "PGDATABASE=shop"),
         ("postgres://postgres@HOST/", "PGSERVICE=shop"),
         ("postgres://HOST", "PGUSER=shop"),
     ] {
@@ -131,16 +145,21 @@ fn libpq_variable_warns_only_if_it_selects_other_locks() {
 }
 
 #[test]
-fn placeholder_warns_unless_it_is_a_password_or_escaped() {
+fn placeholder_is_an_error_unless_it_is_a_password_or_escaped() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
     server.query("ACL SETUSER app on >${x} ~* +@all");
     let url = format!("{}?prefix=${{STAGE}}:", server.plain_url());
 
     for text in [
-        run_messages(&url, ""),
-        doctor_report(&url),
-        first_grant(&url),
+        run_error(&url, ""),
+        run_error(&url, "LEASEHOLD_FALLBACK=local-unsafe"),
+        run_error(
+            &server.url(),
+            "LEASEHOLD_FALLBACK=postgres://127.0.0.1:1/${DB}",
+        ),
+        err(&dir.output(&["doctor", "--url", &url])),
+        err(&dir.output(&["agent", "--url", &url])),
     ] {
         assert_eq!(text.matches("unexpanded").count(), 1, "{text}");
     }
@@ -160,13 +179,15 @@ fn placeholder_warns_unless_it_is_a_password_or_escaped() {
         run_messages(&server.url().replace("//", "//app:${x}@"), ""),
         ""
     );
+    let odd_home = format!("HOME={}", dir.path("${x}").display());
+    assert_eq!(run_messages("sqlite:", &odd_home), "");
 }
 
 #[test]
-fn agent_variable_warns_only_if_no_store_is_named() {
+fn agent_variable_fails_only_if_no_store_is_named() {
     let dir = TestDir::new();
     std::fs::create_dir(dir.path("home")).unwrap();
-    let warns = |line: &str, socket: &str| {
+    let fails = |line: &str, socket: &str| {
         let mut command = dir.leasehold(&line.split(' ').collect::<Vec<_>>());
         command
             .env_remove("LEASEHOLD_URL")
@@ -175,12 +196,12 @@ fn agent_variable_warns_only_if_no_store_is_named() {
     };
 
     for line in ["run a --quiet -- true", "inspect a", "doctor"] {
-        assert!(warns(line, "agent.sock"), "{line}");
+        assert!(fails(line, "agent.sock"), "{line}");
     }
 
-    assert!(!warns("run a -- true", ""));
-    assert!(!warns("run a --url sqlite: -- true", "agent.sock"));
-    assert!(!warns("agent", "agent.sock"));
+    assert!(!fails("run a -- true", ""));
+    assert!(!fails("run a --url sqlite: -- true", "agent.sock"));
+    assert!(!fails("agent", "agent.sock"));
     assert_eq!(run_messages(&dir.url(), "LEASEHOLD_AGENT=agent.sock"), "");
 }
 
@@ -223,7 +244,7 @@ fn missing_fallback_warns_while_others_are_connected() {
 }
 
 #[test]
-fn missing_fallback_warns_on_cluster_and_redlock() {
+fn missing_fallback_is_noticed_on_cluster_and_redlock() {
     let dir = TestDir::new();
     let database = PostgresServer::start();
     let (node, cluster) = start_cluster(&[]);
@@ -264,6 +285,8 @@ fn missing_fallback_warns_on_cluster_and_redlock() {
         let text = run_messages(&url, "");
 
         assert_eq!(text.matches(FALLBACK_WARNING).count(), 1, "{name}: {text}");
+        let rival = dir.output(&["run", "a", "--url", &url, "--", "true"]);
+        assert_eq!(code(&rival), 64, "{name}: {rival:?}");
         holder.signal("TERM");
         holder.wait();
     }
@@ -285,4 +308,83 @@ fn clients_of_all_schemas_are_advised_the_same_one() {
             }
         }
     }
+}
+
+/// Holds the lock of [`run_job`] until the returned process ends.
+fn hold_job(dir: &TestDir, options: &[&str]) -> Process {
+    let command = ["--", "sh", "-c", "touch up; exec sleep 300"];
+    let holder = dir.start("holder", &[&["run", "job"], options, &command].concat());
+    wait_for_file(&dir.path("up"));
+    holder
+}
+
+fn stop(mut holder: Process) {
+    holder.signal("TERM");
+    holder.wait();
+}
+
+#[test]
+fn missing_fallback_fails_only_for_a_lock_that_others_hold() {
+    let dir = TestDir::new();
+    let database = PostgresServer::start();
+    let redis = Server::start(&dir, &[]);
+    let url = redis.plain_url();
+    let holder = hold_job(&dir, &["--url", &url, "--fallback", &database.url()]);
+
+    for environment in ["", "LEASEHOLD_FALLBACK=local-unsafe"] {
+        assert!(run_error(&url, environment).contains("configure the same fallback"));
+    }
+    let with_cooldown = [
+        "run",
+        "job",
+        "--url",
+        &url,
+        "--min-hold",
+        "1h",
+        "--",
+        "true",
+    ];
+    assert_eq!(code(&dir.output(&with_cooldown)), 64);
+
+    assert_eq!(
+        out(&dir.output(&["inspect", "job", "--url", &url])),
+        "job: free\n"
+    );
+    assert_eq!(
+        code(&dir.output(&["run", "other", "--url", &url, "--", "true"])),
+        0
+    );
+    assert_eq!(run_messages(&format!("{url}?prefix=other:"), ""), "");
+    stop(holder);
+    run_messages(&url, "");
+}
+
+#[test]
+fn other_schema_fails_only_for_a_lock_that_is_in_use_there() {
+    let server = PostgresServer::start();
+    let url = |options: &str| server.url() + options;
+
+    for (theirs, ours) in [
+        ("", "?schema=public"),
+        ("?schema=public", ""),
+        ("", "?schema=shop"),
+    ] {
+        let dir = TestDir::new();
+        let holder = hold_job(&dir, &["--url", &url(theirs)]);
+
+        assert!(run_error(&url(ours), "").contains("this lock is in use in the schema"));
+
+        let other = dir.output(&["run", "other", "--url", &url(ours), "--", "true"]);
+        assert_eq!(code(&other), 0);
+        let own = ours.strip_prefix("?schema=").unwrap_or("leasehold");
+        assert_eq!(run_messages(&url(&format!("?lock_schema={own}")), ""), "");
+        stop(holder);
+        run_messages(&url(ours), "");
+    }
+
+    // The record of an expired hold stays in its table.
+    TestDir::new().output(&["acquire", "job", "--ttl", "1s", "--url", &url("")]);
+    wait_for("the expiry", || {
+        (code(&run_job(&url("?schema=public"), "")) == 0).then_some(())
+    });
 }

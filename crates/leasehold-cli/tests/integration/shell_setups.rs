@@ -2,8 +2,7 @@
 
 use crate::support::{TestDir, code, err, wait_for_file};
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, symlink};
-use std::process::Output;
+use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
 /// How long a run waits for the processes that its command has left.
@@ -76,59 +75,6 @@ fn mistyped_option_warns_and_stays_a_lock_name() {
         "leasehold: warning: 30m is taken as a lock name; did you mean --min-hold \"1h 30m\"?\n";
     assert_eq!((code(&output), &*err(&output)), (0, warning));
     assert_eq!(dir.inspect("30m")["holders"][0]["state"], "cooldown");
-}
-
-/// Runs quietly on the default file, with the test's directory as the home directory.
-fn run_on_default_file(dir: &TestDir, state_home: Option<&str>) -> Output {
-    let mut command = dir.leasehold(&["run", "backup", "-q", "--", "true"]);
-    command
-        .env_remove("LEASEHOLD_URL")
-        .env_remove("XDG_STATE_HOME")
-        .env("HOME", dir.path(""));
-    command.envs(state_home.map(|name| ("XDG_STATE_HOME", dir.path(name))));
-
-    let output = command.output().unwrap();
-    assert_eq!(code(&output), 0, "{output:?}");
-    output
-}
-
-#[test]
-fn second_default_file_warns_even_if_quiet() {
-    let dir = TestDir::new();
-    assert_eq!(
-        err(&run_on_default_file(&dir, Some("state"))),
-        "",
-        "there is only one file"
-    );
-    run_on_default_file(&dir, None);
-
-    let warning = err(&run_on_default_file(&dir, Some("state")));
-
-    for file in [
-        "state/leasehold/locks.db",
-        ".local/state/leasehold/locks.db",
-    ] {
-        assert!(
-            warning.contains(dir.path(file).to_str().unwrap()),
-            "{warning}"
-        );
-        assert!(dir.path(file).exists(), "{file} was moved");
-    }
-}
-
-#[test]
-fn one_default_file_under_two_names_does_not_warn() {
-    let dir = TestDir::new();
-    run_on_default_file(&dir, None);
-    symlink(".local/state", dir.path("link")).unwrap();
-
-    for state_home in [None, Some(".local/state"), Some("link")] {
-        assert_eq!(
-            err(&run_on_default_file(&dir, state_home)),
-            "",
-            "{state_home:?}"
-        );
-    }
 }
 
 fn write_script(dir: &TestDir, text: &str) {

@@ -13,7 +13,7 @@ fn run_without_url(dir: &TestDir, line: &str) -> Output {
 }
 
 #[test]
-fn quiet_min_hold_warns_about_the_default_file() {
+fn quiet_min_hold_rejects_the_default_file() {
     let dir = TestDir::new();
 
     for line in [
@@ -22,8 +22,7 @@ fn quiet_min_hold_warns_about_the_default_file() {
     ] {
         let output = run_without_url(&dir, line);
 
-        assert_eq!(code(&output), 0, "{output:?}");
-        assert!(err(&output).contains("locks.db"), "{output:?}");
+        assert_eq!(code(&output), 64, "{output:?}");
         assert!(err(&output).contains("--url-file"), "{output:?}");
     }
 }
@@ -106,17 +105,31 @@ fn force_release_of_other_locks_gives_no_hint() {
 }
 
 #[test]
-fn name_with_an_invisible_character_gets_one_warning() {
+fn name_with_an_invisible_character_gets_one_message() {
     let dir = TestDir::new();
 
-    for (name, code_point) in [("report\u{200b}", "200B"), ("report\u{a0}", "00A0")] {
-        let output = dir.output(&["run", name, "--", "true"]);
+    for (name, code_point, exit) in [("report\u{200b}", "200B", 64), ("report\u{a0}", "00A0", 0)] {
+        let output = dir.output(&["run", name, "-q", "--", "true"]);
 
         let intent = format!("\"report\", without the invisible character U+{code_point}?\n");
-        assert_eq!(code(&output), 0);
+        assert_eq!(code(&output), exit);
         assert!(err(&output).ends_with(&intent), "{output:?}");
         assert_eq!(err(&output).lines().count(), 1, "{output:?}");
     }
+}
+
+#[test]
+fn typographic_dash_fails_the_eval_of_an_acquire() {
+    let dir = TestDir::new();
+    let script = r#"eval "$($LEASEHOLD acquire –q)" && echo ran"#;
+
+    let output = dir
+        .command("sh", &["-c", script])
+        .env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold"))
+        .output();
+
+    let output = output.unwrap();
+    assert_eq!((code(&output), &*out(&output)), (64, ""), "{output:?}");
 }
 
 #[test]

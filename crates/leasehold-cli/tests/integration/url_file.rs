@@ -163,3 +163,32 @@ fn password_without_colon_gets_the_working_form() {
         assert!(!message.contains("hunter2"), "{message}");
     }
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn password_in_an_option_is_erased_from_the_command_line() {
+    let server = RedisServer::start();
+    server.query::<()>(&[
+        "ACL", "SETUSER", "app", "on", ">hunter2", "~*", "&*", "+@all",
+    ]);
+    let url = server.url().replace("//", "//app:hunter2@");
+    let joined = format!("--url={url}");
+
+    for option in [&["--url", &url][..], &[&joined]] {
+        let dir = TestDir::new();
+        let command = ["--", "sh", "-c", WAIT_FOR_STOP];
+        let mut run = dir.start("run", &[&["run", "a"], option, &command].concat());
+        wait_for_file(&dir.path("up"));
+
+        for pid in [run.pid(), run.only_child()] {
+            let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
+            assert!(!line.contains("hunter"), "{line}");
+            assert!(
+                pid != run.pid() || line.contains(&command.join("\0")),
+                "{line}"
+            );
+        }
+        std::fs::write(dir.path("enough"), "").unwrap();
+        assert!(run.wait().success());
+    }
+}

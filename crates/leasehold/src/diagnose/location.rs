@@ -42,7 +42,7 @@ pub(super) async fn run_checks(url: &Url, fallback: Option<&Url>) -> Vec<Finding
 
 pub(super) fn check_settings(url: &Url) -> Vec<Finding> {
     let title = "the locks may not be where the settings suggest";
-    ignored_settings::warnings(url)
+    ignored_settings::warning(url)
         .into_iter()
         .map(|warning| Finding::warning("store.settings", title, warning))
         .collect()

@@ -15,6 +15,7 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind};
 use crate::finding::FindingCause;
 use crate::runtime::{self, Runtime};
+use crate::url::ignored_settings;
 use crate::url::libpq_tls::LibpqTls;
 use crate::url::{Scheme, Url, with_comment_hint};
 use lifecycle::FailedStep;
@@ -89,6 +90,10 @@ async fn check_all(
     runtime: &Runtime,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
+    [url]
+        .into_iter()
+        .chain(fallback)
+        .try_for_each(ignored_settings::reject)?;
     let mut findings = check_stores(url, fallback, runtime, read_only).await?;
     for url in [url].into_iter().chain(fallback) {
         findings.extend(check_tls(url));

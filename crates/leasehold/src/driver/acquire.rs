@@ -17,6 +17,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
+const SPLIT_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// A lock and its options. Only tasks of one client with equal specs can share a [`LockQueue`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct LockSpec {
@@ -164,7 +166,8 @@ impl Driver {
         }
 
         match result {
-            Ok(hold) => Ok(Some(hold)),
+            Ok(hold) if lock.resumed.is_some() => Ok(Some(hold)),
+            Ok(hold) => self.reject_split(hold).await.map(Some),
             Err(Failed::Held(_)) => Ok(None),
             Err(Failed::Error(error)) => Err(self.explain_failure(error, &lock.resource)),
             Err(Failed::GrantTooLate) => Err(Error::unavailable(
@@ -172,6 +175,27 @@ impl Driver {
             )
             .with_resource(&lock.resource)),
         }
+    }
+
+    /// Gives a hold back if its lock is also in use in another place. The check follows the grant,
+    /// so that of two clients that both check, at least one sees the other.
+    async fn reject_split(
+        self: &Arc<Driver>,
+        hold: Arc<ActiveHold>,
+    ) -> Result<Arc<ActiveHold>, Error> {
+        let Some(check) = self.engine.find_split(hold.resource()) else {
+            return Ok(hold);
+        };
+
+        let mut unused = UnusedHold(self, Some(&hold));
+        // A check that fails, as for a user who may not read the other place, shows no split.
+        if let Ok(Some(error)) = self.call(SPLIT_CHECK_TIMEOUT, |_| check).await {
+            return Err(error.with_resource(hold.resource()));
+        }
+
+        unused.1 = None;
+        drop(unused);
+        Ok(hold)
     }
 
     /// Names the lock, and replaces a mere timeout with its cause if the engine knows it.
@@ -226,6 +250,17 @@ impl Driver {
             Some(result) => to_release_result(result),
             // The claim has finished without a result, as when its retries outlasted the lease.
             None => Ok(Released::Expired),
+        }
+    }
+}
+
+/// Releases a hold whose task will not get it, also if the acquire is cancelled.
+struct UnusedHold<'a>(&'a Arc<Driver>, Option<&'a Arc<ActiveHold>>);
+
+impl Drop for UnusedHold<'_> {
+    fn drop(&mut self) {
+        if let UnusedHold(driver, Some(hold)) = self {
+            driver.start_release(hold, false);
         }
     }
 }

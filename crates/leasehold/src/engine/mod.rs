@@ -202,6 +202,13 @@ pub trait Engine: Send + Sync + fmt::Debug {
         None
     }
 
+    /// If clients with a slightly different URL keep their locks in another place of this store:
+    /// looks there for a lock, and returns the error for its acquire if it is in use.
+    fn find_split(&self, resource: &ResourceName) -> Option<EngineFuture<Option<Error>>> {
+        let _ = resource;
+        None
+    }
+
     /// True if this engine replies to every request: late if its connection is slow, and with an
     /// error around the request's deadline if the connection is dead. A request that has timed out
     /// is then repeated only after its reply, so that a slow store gets no more requests than a

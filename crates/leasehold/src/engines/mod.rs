@@ -26,7 +26,7 @@ pub mod zookeeper;
 
 use crate::engine::{Context, Engine, EngineFuture};
 use crate::error::Error;
-use crate::url::{CredentialSource, Scheme, Url, with_comment_hint};
+use crate::url::{CredentialSource, Scheme, Url, ignored_settings, with_comment_hint};
 use fallback::{Config, Fallback, FallbackEngine, FallbackParams};
 use futures_util::future::BoxFuture;
 use leasehold_core::Timing;
@@ -80,6 +80,7 @@ pub(crate) fn open_with_credentials(
     context: Context,
 ) -> BoxFuture<'_, Result<Arc<dyn Engine>, Error>> {
     Box::pin(async move {
+        ignored_settings::reject(url)?;
         open_scheme(url, credentials, context)
             .await
             .map_err(|error| with_comment_hint(error, url))

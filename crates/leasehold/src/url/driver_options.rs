@@ -4,7 +4,7 @@
 //! dropped. The *switches*, which are boolean TLS options such as `useSSL` of MySQL's Connector/J,
 //! are replaced by a single TLS option that the engines understand.
 
-use super::opt_out::{PREFER_TLS, UNVERIFIED_TLS, parse_bool};
+use super::opt_out::{NO_TLS, PREFER_TLS, UNVERIFIED_TLS, parse_bool};
 use super::parts::{Url, UrlOption};
 
 /// Options of JDBC and Go drivers that concern only the application's own statements and pools.
@@ -53,8 +53,8 @@ pub(super) fn is_driver_option(option: &UrlOption) -> bool {
     option.is_any(DRIVER_OPTIONS) || option.is_any(&LEGACY_SWITCHES)
 }
 
-/// Returns the option that replaces the driver's switches: verified TLS, unverified TLS, or TLS
-/// only if the server offers it. `None` leaves the decision to the remaining options.
+/// Returns the option that replaces the driver's switches: verified TLS, unverified TLS, TLS only
+/// if the server offers it, or none. `None` leaves the decision to the remaining options.
 fn tls_option(options: &[UrlOption], prefers_tls: bool) -> Option<&'static str> {
     const VERIFIED_TLS: &str = "ssl=true";
     let has = |name| options.iter().any(|option| option.is(name));
@@ -89,8 +89,11 @@ fn tls_option(options: &[UrlOption], prefers_tls: bool) -> Option<&'static str> 
         });
     }
 
-    if has("ssl") || has("tls") || is_off("useSSL") {
+    if has("ssl") || has("tls") {
         return None;
+    }
+    if is_off("useSSL") {
+        return Some(NO_TLS);
     }
 
     // Connector/J treats this option on its own as `sslMode=VERIFY_CA`.

@@ -334,7 +334,7 @@ mod tests {
             ),
             (
                 "JDBC:mysql://h:1/d?user=u&password=a@b&useSSL=false&serverTimezone=UTC",
-                "mysql://u:a%40b@h:1/d",
+                "mysql://u:a%40b@h:1/d?ssl=none",
             ),
             (
                 "jdbc:mariadb://u:p@h/d?useSSL=true&requireSSL=true",

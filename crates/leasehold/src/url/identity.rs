@@ -7,7 +7,7 @@
 //! The oddest rule is that they drop all text before an `@` in a path or an option, as if it were a
 //! login. Different stores can therefore share an `identity`, but not an `exact_identity`.
 
-use super::opt_out::{UNVERIFIED_TLS, is_prefer_tls, is_redis_verify_option};
+use super::opt_out::{NO_TLS, UNVERIFIED_TLS, is_prefer_tls, is_redis_verify_option};
 use super::parts::{Url, UrlOption};
 use super::scheme::Scheme;
 use super::split::split_login;
@@ -110,7 +110,9 @@ impl Url {
 }
 
 fn is_omitted_tls_option(option: &UrlOption) -> bool {
-    is_redis_verify_option(option) || is_prefer_tls(option) || option.to_string() == UNVERIFIED_TLS
+    is_redis_verify_option(option)
+        || is_prefer_tls(option)
+        || [UNVERIFIED_TLS, NO_TLS].contains(&&*option.to_string())
 }
 
 /// False if a login comes first. In `user:pa/ss@host`, no `@` precedes the `/`, but `pa` is no port.

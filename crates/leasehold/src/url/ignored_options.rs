@@ -38,6 +38,7 @@ impl Url {
             }
             follows_mark |= option.contains('#');
 
+            reject_lock_option(option)?;
             if !is_foreign(option) && !self.is_harmless(option) {
                 kept.push(option.clone());
                 continue;
@@ -178,6 +179,22 @@ impl Url {
         let number = percent_decode_str(database).decode_utf8_lossy();
         self.scheme.is_redis() && number.parse().unwrap_or(0_u32) == 0
     }
+}
+
+/// Rejects an option that promises a protection which the URL cannot give.
+fn reject_lock_option(option: &UrlOption) -> Result<(), Error> {
+    let remedy = if option.is_any(&["ttl", "lock_delay", "min_hold", "max_hold"]) {
+        "set it on the lock instead"
+    } else if option.is_any(&["durable", "sync"]) {
+        "on Redis, use replicas=auto or a lock's option fsync; in other stores, the server's settings decide"
+    } else {
+        return Ok(());
+    };
+
+    Err(Error::config(format!(
+        "the option {:?} has no effect in a URL: {remedy}",
+        option.name
+    )))
 }
 
 /// What people and other formats write between two options.
@@ -400,6 +417,23 @@ mod tests {
                 )]
             );
         }
+    }
+
+    #[test]
+    fn option_of_a_lock_is_an_error() {
+        for store in STORES {
+            for name in "ttl TTL lock_delay lockDelay min-hold max_hold durable sync".split(' ') {
+                let error = text_of(&format!("{store}?lazy=1&{name}=hunter2")).unwrap_err();
+
+                let message = error.to_string();
+                assert!(message.contains("has no effect in a URL"), "{message}");
+                assert!(!message.contains("hunter2"), "{message}");
+            }
+            for name in ["cache_ttl", "syncTimeout", "async", "max_idle"] {
+                assert_eq!(text_of(&format!("{store}?{name}=1")).unwrap(), store);
+            }
+        }
+        assert_eq!(text_of("memory:a?ttl=1").unwrap(), "memory:a?ttl=1");
     }
 
     #[test]

@@ -1,31 +1,44 @@
-//! Warns about settings that seem to select where the locks are, but do not.
+//! Finds settings that seem to select where the locks are, but do not.
 //!
 //! Applying them would move the locks of a running fleet, so that two processes could hold one. The
-//! warnings repeat no value, since a part of a password can end up anywhere in a malformed URL.
+//! messages repeat no value, since a part of a password can end up anywhere in a malformed URL.
 
 use super::parts::Url;
 use super::scheme::Scheme;
 use super::settings::{Settings, decode};
+use crate::error::Error;
 
-/// Returns the warnings about a URL in this process's environment.
-pub(crate) fn warnings(url: &Url) -> Vec<String> {
-    placeholder_warning(url)
-        .into_iter()
-        .chain(database_warning(url))
-        .collect()
-}
+/// The one variable that names a database. The others may well select the same one as the URL.
+const DATABASE_VARIABLE: &str = "PGDATABASE";
 
-fn placeholder_warning(url: &Url) -> Option<String> {
+/// Rejects a URL whose locks are certainly not where its user expects them.
+pub(crate) fn reject(url: &Url) -> Result<(), Error> {
     // A password may contain any text, and the server rejects a wrong one.
     let public = url.redacted();
-    let (_, rest) = public.split_once("${")?;
+    if public
+        .split_once("${")
+        .is_some_and(|(_, rest)| rest.contains('}'))
+    {
+        return Err(Error::config(
+            "the URL contains an unexpanded ${…}, so its locks would not exclude those of clients that expand it: write the variable's value, or %24 for a literal $",
+        ));
+    }
 
-    let warning = "the URL contains an unexpanded ${…}, so its locks do not exclude those of clients that expand it: write the variable's value, or %24 for a literal $";
-    rest.contains('}').then(|| warning.to_owned())
+    match database_mismatch(url) {
+        Some((DATABASE_VARIABLE, message)) => Err(Error::config(message)),
+        _ => Ok(()),
+    }
 }
 
-/// Warns if libpq would complete a PostgreSQL URL with another database than Leasehold does.
-fn database_warning(url: &Url) -> Option<String> {
+/// Returns the warning about a URL that [`reject`] accepts.
+pub(crate) fn warning(url: &Url) -> Option<String> {
+    let (variable, message) = database_mismatch(url)?;
+    (variable != DATABASE_VARIABLE).then_some(message)
+}
+
+/// Returns the variable by which libpq would complete a PostgreSQL URL with another database than
+/// Leasehold does, and a message.
+fn database_mismatch(url: &Url) -> Option<(&'static str, String)> {
     if url.scheme != Scheme::Postgres {
         return None;
     }
@@ -46,9 +59,10 @@ fn database_warning(url: &Url) -> Option<String> {
         "that is named after the URL's user"
     };
 
-    Some(format!(
-        "{variable} is set, but does not select the database, so the locks are in the database {used}: name the same database in the URL of every client"
-    ))
+    let message = format!(
+        "{variable} is set, but does not select the database, so this URL means the database {used}: name the same database in the URL of every client"
+    );
+    Some((variable, message))
 }
 
 /// Follows libpq's order of precedence. `user` is empty if the URL has none.
@@ -59,8 +73,8 @@ fn ignored_variable(user: &str) -> Option<&'static str> {
     if env("PGSERVICE").is_some() {
         return Some("PGSERVICE");
     }
-    if let Some(database) = env("PGDATABASE") {
-        return (database != used).then_some("PGDATABASE");
+    if let Some(database) = env(DATABASE_VARIABLE) {
+        return (database != used).then_some(DATABASE_VARIABLE);
     }
     (user.is_empty() && env("PGUSER")? != used).then_some("PGUSER")
 }

@@ -103,7 +103,7 @@ impl LibpqTls {
             return Ok(None);
         }
         let Some((mode, variable)) = mode_from(env) else {
-            settings.prefers_tls = has_tls_variable(env);
+            settings.prefers_tls = true;
             return Ok(None);
         };
 

@@ -91,6 +91,9 @@ pub(super) const PREFER_TLS: &str = "sslmode=prefer";
 /// What a driver's `useSSL=yes` becomes: TLS is required, and is not verified.
 pub(super) const UNVERIFIED_TLS: &str = "useSSL=no-verify";
 
+/// Replaces a driver's `useSSL=false`. Unlike `ssl=false`, it is no part of the store's identity.
+pub(super) const NO_TLS: &str = "ssl=none";
+
 /// The fragment of a Redis URL that turns verification off.
 pub(super) const INSECURE: &str = "#insecure";
 

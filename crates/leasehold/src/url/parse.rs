@@ -59,7 +59,7 @@ impl Url {
         let mut warnings = self.syntax_warnings.clone();
         warnings.extend(self.tls_warning());
         warnings.extend(LibpqTls::for_url(self).warnings);
-        warnings.extend(ignored_settings::warnings(self));
+        warnings.extend(ignored_settings::warning(self));
         warnings
     }
 

@@ -197,7 +197,7 @@ impl<'a> Settings<'a> {
             .get(name)
             .map(|value| value.to_ascii_lowercase().replace(' ', ""));
         match value.as_deref() {
-            None | Some("off" | "false" | "0" | "disable") => Ok(false),
+            None | Some("off" | "false" | "0" | "disable" | "none") => Ok(false),
             // PlanetScale suggests the last one for Node.js drivers.
             Some(
                 "on" | "true" | "1" | "require" | "verify-full" | "{\"rejectunauthorized\":true}",

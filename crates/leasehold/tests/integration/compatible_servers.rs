@@ -16,7 +16,9 @@ async fn counted_client(database: &Database) -> (OverlapCounter, Client) {
     let port = url.rsplit([':', '/']).nth(1).unwrap();
     let counter = OverlapCounter::for_port(port.parse().unwrap());
     let url = url.replace(&format!(":{port}/"), &format!(":{}/", counter.port()));
-    (counter, Client::connect(&url).await.unwrap())
+    // The counter reads the messages, and knows no request for TLS.
+    let client = Client::connect(&format!("{url}?sslmode=disable")).await;
+    (counter, client.unwrap())
 }
 
 /// Takes turns with another client at several locks, beside reads that are cancelled or concurrent.

@@ -37,7 +37,7 @@ async fn connect_errors_name_the_remedy() {
         )
     };
     assert_eq!(
-        connect_error(&as_user("app:wrong@")).await,
+        connect_error(&(as_user("app:wrong@") + "?ssl-mode=DISABLED")).await,
         (
             ErrorKind::Permission,
             "refuses this user or password, or accepts them over TLS only (mysql+tls://)"

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use leasehold::{Client, Guard};
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::{Pooler, PostgresServer};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -96,7 +96,7 @@ async fn postgres_waiter_discards_a_notified_low_token() {
 }
 
 #[tokio::test]
-async fn postgres_with_a_clock_behind_warns_and_grants() {
+async fn postgres_with_a_clock_behind_grants_no_lower_token() {
     let server = PostgresServer::start();
     let client = Client::connect(&server.url()).await.unwrap();
     server.query(
@@ -105,11 +105,41 @@ async fn postgres_with_a_clock_behind_warns_and_grants() {
     let before = next_token(&client).await;
 
     server.query(RESET_SEQUENCE);
-    let guard = client.mutex("a").unwrap().try_acquire().await.unwrap();
+    assert_tokens_have_fallen(&client).await;
 
-    assert!(release(guard.unwrap()).await < before);
-    assert!(client.warnings().concat().contains("tokens have fallen"));
-    assert!(next_token(&client).await < next_token(&client).await);
+    server.query(&format!("SELECT setval('leasehold.version', {before})"));
+    assert!(next_token(&client).await > before);
+}
+
+async fn assert_tokens_have_fallen(client: &Client) {
+    // A request can also fail for the lost connection.
+    let deadline = Instant::now() + TIMEOUT;
+    let mut failures = 0;
+    while failures < 2 {
+        let error = client.mutex("a").unwrap().try_acquire().await.unwrap_err();
+        failures += u32::from(error.to_string().contains("tokens have fallen"));
+        assert!(Instant::now() < deadline, "{error}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[cfg(feature = "etcd")]
+#[tokio::test]
+async fn recreated_etcd_grants_no_lower_token() {
+    let servers = [(); 2].map(|()| leasehold_testkit::etcd::EtcdServer::start());
+    let proxy = leasehold_testkit::proxy::Proxy::for_port(servers[0].port());
+    let url = format!("etcd://127.0.0.1:{}", proxy.port());
+    let client = Client::connect(&url).await.unwrap();
+    for _ in 0..100 {
+        next_token(&client).await;
+    }
+
+    proxy.redirect_to(servers[1].port());
+    proxy.reset_connections();
+
+    assert_tokens_have_fallen(&client).await;
+    let restarted = Client::connect(&url).await.unwrap();
+    release(acquire(&restarted, "b").await).await;
 }
 
 #[tokio::test]

@@ -418,12 +418,15 @@ async fn mysql_verifies_tls_server() {
     server.query("SET GLOBAL require_secure_transport = ON");
     for url in [
         format!("jdbc:mysql://{addr}?"),
+        format!("jdbc:mariadb://{addr}?"),
         format!("jdbc:mariadb://{addr}?sslMode=trust&"),
     ] {
         let client = Client::connect(&format!("{url}user=root")).await.unwrap();
         acquire(&client, "a").await.release().await.unwrap();
     }
-    let (_, message) = open_error(&format!("mysql://root@{addr}")).await;
+    let url = format!("mysql://root@{addr}");
+    drop(acquire(&Client::connect(&url).await.unwrap(), "b").await);
+    let (_, message) = open_error(&format!("{url}?ssl-mode=DISABLED")).await;
     assert!(
         message.contains("over TLS only") && message.contains("mysql+tls://"),
         "{message}"
@@ -515,7 +518,7 @@ async fn login_transport(template: &str) -> String {
 #[tokio::test]
 async fn requested_encryption_is_never_ignored() {
     for (url, expected) in [
-        ("jdbc:mariadb://HOST/d?user=u", "plain"),
+        ("jdbc:mariadb://HOST/d?user=u", "TLS"),
         ("jdbc:mariadb://HOST/d?useSsl", "TLS"),
         ("jdbc:mariadb://HOST/d?password=p&useSsl=1", "TLS"),
         ("jdbc:mariadb://HOST/d?useSSL=yes&requireSSL=yes", "TLS"),
@@ -528,11 +531,15 @@ async fn requested_encryption_is_never_ignored() {
         ("jdbc:mysql://HOST/d?sslMode=DISABLED", "plain"),
         ("jdbc:mysql://HOST/d?useSSL=yes&sslMode=DISABLED", "plain"),
         ("jdbc:mariadb://HOST/d?useSSL=true # prod", "TLS"),
-        ("u:p@tcp(HOST)/d", "plain"),
+        ("u:p@tcp(HOST)/d", "TLS"),
+        ("u:p@tcp(HOST)/d?tls=false", "plain"),
+        ("mysql://HOST/d", "TLS"),
+        ("mysql://HOST/d?ssl-mode=DISABLED", "plain"),
         ("u:p@tcp(HOST)/d?tls=preferred", "TLS"),
         ("mysql://HOST/d?tls=off&ssl=true", "TLS"),
         ("mysql+tls://HOST/d?skip_verify=maybe", "TLS"),
-        ("postgres://HOST/d", "plain"),
+        ("postgres://HOST/d", "TLS"),
+        ("postgres://HOST/d?ssl=false", "plain"),
         ("postgres://HOST/d?sslnegotiation=direct", "needs TLS"),
         ("jdbc:postgresql://HOST/d", "TLS"),
         ("jdbc:postgresql://HOST/d?gssEncMode=require", "GSSAPI"),

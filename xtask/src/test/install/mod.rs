@@ -80,6 +80,8 @@ pub fn check(root: &Path, temp_dir: &Path, methods: &[Method]) -> io::Result<Vec
             .env("SOURCE", format!("file://{}", root.display()));
         command
             .env_remove("LEASEHOLD_URL")
+            .env_remove("LEASEHOLD_AGENT")
+            .env_remove("KUBERNETES_SERVICE_HOST")
             .env_remove("XDG_STATE_HOME");
         let (outcome, leaked) = processes::run(&mut command, INSTALL_TIMEOUT, &home)?;
         let failure = if outcome.success() {

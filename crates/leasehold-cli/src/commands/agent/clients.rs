@@ -7,7 +7,7 @@ use super::link::{ClientKey, StoreLink};
 use super::requests::HelloRequest;
 use crate::args::options::StoreOptions;
 use crate::os::spawn_local;
-use crate::store::{Store, is_relative};
+use crate::store::{Store, is_relative, names_store};
 use leasehold::Error;
 use leasehold::url::Url;
 use std::cell::RefCell;
@@ -29,14 +29,17 @@ struct PooledClient {
 pub struct ClientPool {
     /// The agent's own store, for processes that specify none.
     defaults: StoreOptions,
+    /// True if an operator has started this agent, who may want the default file.
+    is_shared: bool,
     clients: RefCell<HashMap<ClientKey, PooledClient>>,
 }
 
 impl ClientPool {
     /// Creates an empty pool.
-    pub fn new(defaults: StoreOptions) -> ClientPool {
+    pub fn new(defaults: StoreOptions, is_shared: bool) -> ClientPool {
         ClientPool {
             defaults,
+            is_shared,
             clients: RefCell::default(),
         }
     }
@@ -44,8 +47,14 @@ impl ClientPool {
     /// Returns the pool key for a `hello`. `pid` is the peer's process id as seen by the agent.
     ///
     /// # Errors
-    /// The URL is invalid.
+    /// The URL is invalid, or a private agent has none.
     pub fn key(&self, hello: &HelloRequest, pid: Option<i32>) -> Result<ClientKey, Error> {
+        if self.uses_default_store(hello) && !self.is_shared {
+            return Err(Error::config(
+                "no store is configured: pass a URL or set LEASEHOLD_URL, such as redis://HOST; sqlite: locks among this user's processes on this host, and memory: within this process",
+            ));
+        }
+
         let mut store = StoreOptions {
             quiet: true,
             ..self.defaults.clone()
@@ -93,8 +102,7 @@ impl ClientPool {
 
     /// Returns true if neither the client nor the agent's options or environment specify a store.
     pub fn uses_default_store(&self, hello: &HelloRequest) -> bool {
-        let has_url = hello.url.is_some() || self.defaults.url.is_some();
-        !has_url && self.defaults.url_file.is_none() && std::env::var_os("LEASEHOLD_URL").is_none()
+        hello.url.is_none() && !names_store(&self.defaults)
     }
 
     /// Returns a process's link to its store, and counts one more session on it.
@@ -167,7 +175,7 @@ mod tests {
         let Command::Agent(args) = cli.command else {
             panic!("{:?}", cli.command)
         };
-        ClientPool::new(args.store.to_options())
+        ClientPool::new(args.store.to_options(), true)
     }
 
     fn hello(url: Option<&str>) -> HelloRequest {
@@ -213,7 +221,7 @@ mod tests {
             fallback,
             ..new_pool("redis://h:1").defaults
         };
-        let pool = ClientPool::new(store);
+        let pool = ClientPool::new(store, true);
 
         let default = pool.key(&hello(None), None).unwrap();
         assert_eq!(default.store.fallback(), Some("postgres://h:3/a"));

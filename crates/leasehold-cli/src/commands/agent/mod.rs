@@ -101,7 +101,8 @@ async fn serve(args: Agent) -> Result<Code, Fault> {
         check_url(&Store::choose_any(&args.store.to_options())?).await?;
     }
 
-    let server = Rc::new(AgentServer::new(args.store.to_options()));
+    let is_shared = args.socket.is_some() && !args.detach;
+    let server = Rc::new(AgentServer::new(args.store.to_options(), is_shared));
     let code = Cell::new(exit::OK);
     let shutdown = async { code.set(Code::from_shutdown(signal.await)) };
 
@@ -119,7 +120,7 @@ async fn serve(args: Agent) -> Result<Code, Fault> {
     let mut cleanup_timeout = pin!(server.presence.cleanup_timeout());
 
     match listener {
-        Some(listener) if args.socket.is_some() && !args.detach => {
+        Some(listener) if is_shared => {
             serve_shared(&server, listener, args.store.quiet, shutdown).await;
         }
         Some(mut listener) => {

@@ -29,7 +29,7 @@ pub struct HelloResponse {
     pub agent: &'static str,
     /// The agent's process id.
     pub pid: u32,
-    /// True if no URL was given, so that the locks only exclude this user's processes on this host.
+    /// True if a shared agent got no URL, so that the locks only exclude this user's processes on this host.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub default_store: bool,
     /// Identifies the agent's process, for a later `free`.

@@ -34,9 +34,9 @@ pub struct AgentServer {
 
 impl AgentServer {
     /// Creates a server whose clients use `store` unless they specify another.
-    pub fn new(store: StoreOptions) -> AgentServer {
+    pub fn new(store: StoreOptions, is_shared: bool) -> AgentServer {
         AgentServer {
-            clients: Rc::new(ClientPool::new(store)),
+            clients: Rc::new(ClientPool::new(store, is_shared)),
             presence: Rc::default(),
             sessions: Cell::new(0),
             session_ended: Notify::new(),

@@ -35,7 +35,7 @@ use crate::output::stderr::print_message;
 use crate::output::stdout::to_json;
 use crate::output::view::millis;
 use crate::store::client::block_on;
-use crate::store::{Store, warn_of_local_cooldown};
+use crate::store::{Store, reject_local_cooldown};
 use releases::{exit_notices, post_notices, release_leases};
 use report::RunReport;
 use running::{RunState, RunningCommand};
@@ -65,8 +65,8 @@ fn try_run(plan: &RunPlan, report: &mut RunReport) -> Result<Code, Fault> {
     // While the command has the terminal, `stty tostop` would stop us for background output.
     signals::block(&signals::BACKGROUND_OUTPUT).map_err(os_fault)?;
 
+    reject_local_cooldown(&plan.store, plan.request.lock.min_hold)?;
     let store = Store::choose(&plan.store)?;
-    warn_of_local_cooldown(&plan.store, plan.request.lock.min_hold);
 
     block_on(async {
         loop {
@@ -174,10 +174,6 @@ async fn run_locked(
 /// Warns if more runs share an outer run's lock than its permits allow. Each run checks once its
 /// own keeper has started, so of two overlapping runs at least one sees the other.
 fn warn_of_parallel_runs(plan: &RunPlan, set: &LeaseSet, keeper: Pid) {
-    if plan.store.quiet {
-        return;
-    }
-
     let (count, capacity) = match plan.request.lock.share {
         Share::Reader => return,
         Share::Permits(permits) => (permits.count, permits.capacity),

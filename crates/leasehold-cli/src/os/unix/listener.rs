@@ -151,7 +151,10 @@ impl Drop for AgentListener {
     reason = "this process exits at once, so init adopts the child"
 )]
 pub fn detach() -> io::Result<bool> {
-    let args = std::env::args_os().skip(1).filter(|arg| arg != "--detach");
+    let args = os::command_line::original()
+        .iter()
+        .skip(1)
+        .filter(|arg| *arg != "--detach");
     // `current_exe` gives the agent its real name in process lists, but needs /proc.
     let mut command =
         Command::new(std::env::current_exe().unwrap_or_else(|_| os::own_executable()));

@@ -68,7 +68,9 @@ impl TestDir {
         // The user's own files, such as a default lock file, must not change the outcome.
         command
             .env("HOME", self.path("home"))
-            .env_remove("XDG_STATE_HOME");
+            .env_remove("XDG_STATE_HOME")
+            .env_remove("KUBERNETES_SERVICE_HOST")
+            .env_remove("LEASEHOLD_AGENT");
         command
     }
 

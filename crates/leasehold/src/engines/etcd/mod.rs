@@ -75,6 +75,7 @@ pub(crate) async fn connect(
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
     let claims = Claims::new(context.events.clone(), &context.runtime);
+    claims.versions.set_ordered(true);
     let tag_error = |error: Error| error.with_engine(NAME);
     let (opener, prefix) = parse_url(url, credentials, &context, &claims).map_err(tag_error)?;
 
@@ -96,6 +97,7 @@ pub(crate) async fn connect(
         timers,
         lease_cache,
         in_flight,
+        claims: claims.clone(),
     };
 
     Ok(RecordEngine::start(store, &context, claims))
@@ -147,6 +149,7 @@ struct Etcd {
     lease_cache: Mutex<BTreeMap<u64, CachedLease>>,
     /// The number of sent writes whose outcome is unknown. The server may still execute them.
     in_flight: AtomicUsize,
+    claims: Claims,
 }
 
 const TOKENS_PER_WRITE: u64 = Tokens::PER_WRITE as u64;
@@ -248,7 +251,9 @@ impl Etcd {
         let response = reply.map_err(to_error)?;
         let revision = response.header.unwrap_or_default().revision;
         if response.succeeded {
-            return Ok(Write::Done(write_number(revision)));
+            let write = Write::Done(write_number(revision));
+            self.claims.versions.observe(&write);
+            return Ok(write);
         }
 
         let current = response

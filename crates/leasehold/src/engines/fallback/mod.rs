@@ -405,6 +405,10 @@ impl Engine for FallbackEngine {
             .collect()
     }
 
+    fn find_split(&self, resource: &ResourceName) -> Option<EngineFuture<Option<Error>>> {
+        self.shared.first.get()?.find_split(resource)
+    }
+
     fn close(&self) -> EngineFuture<()> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move {

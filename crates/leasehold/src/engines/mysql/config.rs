@@ -16,6 +16,7 @@ use leasehold_core::ResourceName;
 use mysql_async::{Conn, Opts, OptsBuilder, UrlError};
 use percent_encoding::percent_decode_str;
 use std::panic::AssertUnwindSafe;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The server to connect to, and the credentials for it.
@@ -24,6 +25,8 @@ pub(super) struct Target {
     pub(super) options: Opts,
     /// True if the client falls back to plain text when the server has no usable TLS.
     pub(super) prefers_tls: bool,
+    /// True while that fallback works. A server counts each abandoned login against the client's host.
+    pub(super) skips_tls: AtomicBool,
     /// The server's address, for messages.
     pub(super) endpoint: String,
     /// Replaces the user and the password for each new connection.
@@ -91,10 +94,13 @@ impl Target {
         };
 
         let options = Opts::from(builder);
-        // Preferred TLS encrypts without verification, and falls back to plain text. It does not
-        // apply if TLS is mandatory, as the driver's own `require_ssl=true` also makes it, or on a
-        // Unix socket, which has no TLS.
-        let prefers_tls = settings.prefers_tls
+        // Preferred TLS, the default, encrypts without verification, and falls back to plain text.
+        // It does not apply if TLS is mandatory, as the driver's own `require_ssl=true` also makes
+        // it, or on a Unix socket, which has no TLS.
+        let has_mode = settings.specifies_tls()
+            || settings.get("ssl-mode").is_some()
+            || url.option("require_ssl").is_some();
+        let prefers_tls = (settings.prefers_tls || !has_mode)
             && !encrypted
             && cfg!(feature = "tls")
             && options.ssl_opts().is_none()
@@ -109,6 +115,7 @@ impl Target {
         Ok(Target {
             options,
             prefers_tls,
+            skips_tls: AtomicBool::new(false),
             endpoint,
             credentials: CredentialSource::default(),
             #[cfg(feature = "tls")]
@@ -146,9 +153,13 @@ impl Target {
 
     /// Connects. If TLS is only preferred and is unavailable, retries without it.
     pub(super) async fn connect(&self, options: OptsBuilder) -> Result<Conn, mysql_async::Error> {
+        if self.skips_tls.load(Ordering::Relaxed) {
+            return self.connect_in_plain_text(options).await;
+        }
+
         match log_in(options.clone()).await {
             Err(error) if self.prefers_tls && super::errors::is_tls_unavailable(&error) => {
-                match log_in(options.ssl_opts(None)).await {
+                match self.connect_in_plain_text(options).await {
                     // A server that requires TLS may accept it at the next attempt.
                     #[cfg(feature = "tls")]
                     Err(_) if crate::net::tls::is_internal_error(&error) => Err(error),
@@ -157,6 +168,15 @@ impl Target {
             }
             connected => connected,
         }
+    }
+
+    async fn connect_in_plain_text(
+        &self,
+        options: OptsBuilder,
+    ) -> Result<Conn, mysql_async::Error> {
+        let connected = log_in(options.ssl_opts(None)).await;
+        self.skips_tls.store(connected.is_ok(), Ordering::Relaxed);
+        connected
     }
 
     /// The SQL that an administrator runs so that `user` (`NAME@HOST`) can use locks.

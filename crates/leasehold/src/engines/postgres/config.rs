@@ -548,12 +548,12 @@ mod tests {
     #[test]
     fn tls_options_require_tls_scheme_or_sslmode() {
         let mode = |url: &str| parse(url).map(|target| target.hosts[0].config.get_ssl_mode());
-        assert_eq!(mode("postgres://h/db").unwrap(), SslMode::Disable);
+        assert_eq!(mode("postgres://h/db").unwrap(), SslMode::Prefer);
 
         for option in [
             "ca=/nowhere",
             "sslrootcert=/nowhere",
-            "channel_binding=require",
+            "sslmode=disable&channel_binding=require",
         ] {
             let rejected = mode(&format!("postgres://h/db?{option}"))
                 .unwrap_err()
@@ -578,7 +578,7 @@ mod tests {
             ("", "PGSSLMODE=no-verify", Ok(SslMode::Require)),
             ("", "PGREQUIRESSL=1", Ok(SslMode::Require)),
             ("", "PGSSLMODE=prefer", Ok(SslMode::Prefer)),
-            ("", "PGSSLMODE=", Ok(SslMode::Disable)),
+            ("", "PGSSLMODE=", Ok(SslMode::Prefer)),
             (
                 "sslmode=disable",
                 "PGSSLMODE=verify-full",
@@ -594,10 +594,10 @@ mod tests {
                 "PGGSSENCMODE=require",
                 Ok(SslMode::Require),
             ),
-            ("", "PGGSSENCMODE=disable", Ok(SslMode::Disable)),
+            ("", "PGGSSENCMODE=disable", Ok(SslMode::Prefer)),
             ("", "PGSSLROOTCERT=system", Ok(SslMode::Require)),
             ("", "PGCHANNELBINDING=require", Ok(SslMode::Require)),
-            ("", "PGCHANNELBINDING=prefer", Ok(SslMode::Disable)),
+            ("", "PGCHANNELBINDING=prefer", Ok(SslMode::Prefer)),
             (
                 "sslmode=disable",
                 "PGCHANNELBINDING=require",

@@ -201,6 +201,14 @@ impl RecordStore for Postgres {
             .collect()
     }
 
+    fn split_error(&self) -> Option<Error> {
+        location::split_error(&self.batcher.database)
+    }
+
+    async fn load_elsewhere(&self, name: &ResourceName) -> Result<Stored, Error> {
+        location::load_from_other_schema(self, name).await
+    }
+
     fn notifies(&self) -> bool {
         self.batcher.database.is_direct.load(Ordering::Acquire)
     }

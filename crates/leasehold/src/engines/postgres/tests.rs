@@ -189,8 +189,8 @@ async fn only_changes_wait_for_their_commit() {
 #[tokio::test]
 async fn only_changes_wait_for_their_commit_behind_a_pooler() {
     let server = PostgresServer::start();
-    // A pooler drops the client's own setting.
-    server.query("ALTER ROLE postgres SET synchronous_commit = on");
+    // A pooler drops the client's own setting, so each write must override this one.
+    server.query("ALTER ROLE postgres SET synchronous_commit = off");
     let pooler = Pooler::start(&server);
 
     assert_only_changes_are_flushed(&server, &pooler.url()).await;

@@ -303,6 +303,10 @@ impl Engine for RedisEngine {
         warnings
     }
 
+    fn find_split(&self, resource: &ResourceName) -> Option<EngineFuture<Option<Error>>> {
+        self.locks.find_split(resource)
+    }
+
     fn stall_reason(&self, resource: &ResourceName) -> Option<Error> {
         let error = self.locks.stall_reason(resource)?;
         Some(error.with_engine(NAME).with_unknown_outcome())

@@ -1,10 +1,10 @@
-//! Parses the URL of a lock database and finds the default one.
+//! Parses the URL of a lock database.
 
+use super::default_file::{default_path, is_default_path};
 use crate::error::Error;
 use crate::runtime::system::user_paths;
 use crate::url::{Url, from_drive};
 use percent_encoding::percent_decode_str;
-use std::env;
 use std::path::{Path, PathBuf};
 
 /// A parsed `sqlite:` URL.
@@ -24,28 +24,13 @@ impl Config {
     /// `?fs=any`.
     pub(super) fn parse(url: &Url) -> Result<Config, Error> {
         let path = parse_path(url)?;
-        let creates_dir = default_path().is_ok_and(|default| default == path);
+        let creates_dir = is_default_path(&path);
         Ok(Config {
             path,
             creates_dir,
             any_fs: parse_options(url)?,
         })
     }
-}
-
-/// The lock database that is used when no URL is given: `$XDG_STATE_HOME/leasehold/locks.db`, else
-/// `~/.local/state/leasehold/locks.db`; on Windows `%LOCALAPPDATA%\leasehold\locks.db`.
-///
-/// # Errors
-/// [`ErrorKind::Config`](crate::ErrorKind::Config) if none of these variables is an absolute path.
-pub fn default_path() -> Result<PathBuf, Error> {
-    let Some(state) = user_paths::state_dir(|name| env::var_os(name)) else {
-        return Err(Error::config(format!(
-            "no home directory for the default lock database: set {} or a URL",
-            user_paths::STATE_VARIABLES
-        )));
-    };
-    Ok(state.join("leasehold").join("locks.db"))
 }
 
 fn parse_path(url: &Url) -> Result<PathBuf, Error> {
@@ -120,6 +105,7 @@ fn parse_options(url: &Url) -> Result<bool, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::env;
 
     fn parse(url: &str) -> Result<Config, Error> {
         Config::parse(&Url::parse(url)?)

@@ -195,7 +195,7 @@ pub(super) fn missing_dir_error(directory: &Path) -> Error {
 }
 
 /// Creates a directory and its parents, accessible only to this user.
-fn create_private_dirs(path: &Path) -> io::Result<()> {
+pub(super) fn create_private_dirs(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }

@@ -2,6 +2,7 @@
 #![doc = include_str!("docs.md")]
 
 mod config;
+mod default_file;
 #[cfg(feature = "diagnose")]
 pub(crate) mod diagnose;
 mod file;
@@ -18,7 +19,7 @@ mod wake;
 mod window;
 mod worker;
 
-pub use config::default_path;
+pub use default_file::{default_path, second_default_file};
 
 use crate::engine::{
     Capabilities, Context, Engine, EngineFuture, Inspection, Reach, Reply, Request,
@@ -71,7 +72,7 @@ impl SqliteEngine {
 
         let config = Config::parse(url)?;
         let path = config.path.clone();
-        let store = Store::open(config, &context)?;
+        let store = default_file::open_linked(&path, || Store::open(config, &context))?;
         let (jobs, receiver) = channel();
         let worker = Worker::new(store, context, receiver)?;
 

@@ -94,6 +94,10 @@ pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
     fs::canonicalize(path)
 }
 
+pub(crate) fn create_link(target: &Path, link: &Path) -> io::Result<()> {
+    std::os::unix::fs::symlink(target, link)
+}
+
 /// Follows symbolic links.
 pub(crate) fn file_info(path: &Path) -> io::Result<FileInfo> {
     let metadata = fs::metadata(path)?;

@@ -19,7 +19,7 @@ use crate::finding::text::quoted;
 use crate::net::dial;
 use crate::runtime::Runtime;
 use crate::url::Url;
-use replication::{CommitSettings, WalClient, check_publications, check_standbys};
+use replication::{WalClient, check_publications, check_standbys};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
@@ -58,23 +58,7 @@ pub(crate) async fn diagnose(
     let synchronous_names = value("synchronous_standby_names");
     findings.push(check_fsync(value("fsync"), synchronous_names));
 
-    // Without a pooler, the client enables this setting itself.
-    findings.push(if value("synchronous_commit") == "off" {
-        let sql = format!("ALTER ROLE {} SET synchronous_commit = on", value("user"));
-        let remedy = format!("psql -c {}", quoted(&sql));
-        Finding::danger("postgres.commit", "a crash of the server may lose locks", "synchronous_commit = off behind a pooler")
-            .means("After a crash two processes can hold the same lock, until the first one renews its lease. A pooler drops the setting of this client, and keeps old connections as they are until it restarts.")
-            .costs("all commits of this role wait for the disk, and for a synchronous standby if one is configured")
-            .remedy(remedy)
-    } else {
-        let observed = format!("synchronous_commit = {}", value("synchronous_commit"));
-        Finding::ok("postgres.commit", "a lock is written before it is granted", observed)
-    });
-
-    findings.push(check_standbys(
-        &server.wal_clients,
-        &server.commit_settings(),
-    ));
+    findings.push(check_standbys(&server.wal_clients, synchronous_names));
     if let Some(names) = &server.publications {
         findings.push(check_publications(names, server.has_table(), &server.sql));
     }
@@ -173,14 +157,6 @@ struct Server {
 impl Server {
     fn value(&self, name: &str) -> &str {
         self.settings.get(name).map_or("", String::as_str)
-    }
-
-    fn commit_settings(&self) -> CommitSettings<'_> {
-        CommitSettings {
-            synchronous_names: self.value("synchronous_standby_names"),
-            synchronous_commit: self.value("synchronous_commit"),
-            user: self.value("user"),
-        }
     }
 
     fn has_table(&self) -> bool {

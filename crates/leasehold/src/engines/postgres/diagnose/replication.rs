@@ -10,16 +10,7 @@ pub(super) struct WalClient {
     pub(super) role: String,
 }
 
-/// The settings of a session that decide what its commits wait for.
-pub(super) struct CommitSettings<'a> {
-    pub(super) synchronous_names: &'a str,
-    pub(super) synchronous_commit: &'a str,
-    /// The session's role, quoted for SQL.
-    pub(super) user: &'a str,
-}
-
-pub(super) fn check_standbys(clients: &[WalClient], settings: &CommitSettings<'_>) -> Finding {
-    let synchronous_names = settings.synchronous_names;
+pub(super) fn check_standbys(clients: &[WalClient], synchronous_names: &str) -> Finding {
     let id = "postgres.standby";
     let with_role = |role: &str| -> Vec<&str> {
         let clients = clients.iter().filter(|client| client.role == role);
@@ -46,18 +37,6 @@ pub(super) fn check_standbys(clients: &[WalClient], settings: &CommitSettings<'_
             .remedy("# name only the standbys in synchronous_standby_names, or reset it if there is none");
     }
     if !synchronous_names.is_empty() && !needs_no_standby {
-        if matches!(settings.synchronous_commit, "local" | "off") {
-            let observed = format!(
-                "synchronous_commit = {} behind a pooler",
-                settings.synchronous_commit
-            );
-            let sql = format!("ALTER ROLE {} SET synchronous_commit = on", settings.user);
-            return Finding::warning(id, "a failover may lose the last locks", observed)
-                .means("Commits of this role do not wait for a standby. A pooler drops the setting of this client, and keeps old connections as they are until it restarts.")
-                .costs("all commits of this role wait for a synchronous standby")
-                .remedy(format!("psql -c {}", quoted(&sql)));
-        }
-
         let title = "locks reach a standby before they are granted";
         return Finding::ok(id, title, synchronous_names);
     }

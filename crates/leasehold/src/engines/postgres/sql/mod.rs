@@ -15,11 +15,14 @@ const NOW: &str = "(extract(epoch from clock_timestamp()) * 1000000)::int8";
 const ROW: &str = "version, time_base, {now}, body, coalesce(token_base, version)";
 
 /// Replaces `{first}`, a write's first parameter, behind a pooler. It yields `$1`, and as a side
-/// effect restores two session settings that the pooler drops. Without a lock timeout, each retry
+/// effect restores three session settings that the pooler drops. Without a lock timeout, each retry
 /// for a blocked row would leave another backend waiting. Without warnings, a commit that the
-/// standby lacks could pass for a success.
+/// standby lacks could pass for a success. Without a synchronous commit, a crash could lose a grant;
+/// only `remote_apply` is stricter than `on`.
 const FIRST_WITH_SETTINGS: &str = "(SELECT $1 FROM set_config('lock_timeout', '1s', true) AS timeout, \
-    set_config('client_min_messages', 'warning', true) AS messages)";
+    set_config('client_min_messages', 'warning', true) AS messages, \
+    set_config('synchronous_commit', CASE current_setting('synchronous_commit') \
+    WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true) AS flush)";
 
 /// A condition that is always true, and takes an exclusive advisory lock. An application's
 /// transaction can check that it holds a lock (`holds.sql`), and takes the same advisory lock in
@@ -230,6 +233,12 @@ impl Sql {
             self.tables_ddl
         )
     }
+}
+
+/// Returns the statement [`LOAD`] for another schema than the client's own.
+pub(super) fn load_from(schema: &str) -> String {
+    let load = include_str!("load.sql").replace("{row}", ROW);
+    load.replace("{now}", NOW).replace("{schema}", schema)
 }
 
 /// Makes the statement `create` substitute the timeline for [`TIMELINE_MARKER`].

@@ -3,20 +3,18 @@
 //! A SQL client raises the counter when it connects. One that stays connected would get low tokens,
 //! which a fence rejects. So it raises the counter here, and has the driver release the grant and make
 //! a new claim. The old claim cannot ask again, since no claim is sent after its release.
+//! If the counter cannot be raised far enough, as on etcd, the acquire fails.
 
 use super::locks::Locks;
 use crate::engine::{Operation, Reply, Request};
 use crate::error::Error;
-use crate::runtime::Unpoisoned;
 use leasehold_core::{ClaimReply, Grant, Instant, LeaseSpan, RequestError};
-use std::sync::Mutex;
 use std::time::Duration;
 
 #[derive(Debug, Default)]
 pub(super) struct LowTokens {
     /// Locked during a raise, so that the grants of one batch share it.
     last_raise: tokio::sync::Mutex<Option<Raise>>,
-    warning: Mutex<Option<String>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -51,12 +49,9 @@ impl LowTokens {
         };
 
         if version < seen {
-            self.warn(grant, seen);
-            if let Some(open) = locks.claims.open().get_mut(&request.claim) {
-                open.min_token = 0;
-            }
-            return Reply::Claim(Ok(ClaimReply::Granted(grant)));
+            return refuse(fallen_tokens_error(grant, seen));
         }
+        locks.claims.versions.forget();
 
         if !matches!(request.operation, Operation::Claim(options) if options.wait) {
             return refuse(Error::low_token());
@@ -84,30 +79,17 @@ impl LowTokens {
             Err(error) => return Err(error),
         };
 
-        // Whether or not the counter is high enough now, the next claim must not be discarded too.
-        locks.claims.versions.forget();
         *last_raise = Some(Raise {
             finished_at: locks.runtime.now(),
             version,
         });
         Ok(version)
     }
+}
 
-    fn warn(&self, grant: Grant, seen: u64) {
-        if self.warning.locked().is_some() {
-            return;
-        }
-
-        let warning = format!(
-            "tokens have fallen from {seen} to {}, and the database's counter cannot be raised that far, as when its clock is behind or this user may not raise it: fences may reject holders until you reset them",
-            grant.token.counter()
-        );
-        #[cfg(feature = "tracing")]
-        tracing::warn!(target: "leasehold", "{warning}");
-        *self.warning.locked() = Some(warning);
-    }
-
-    pub(super) fn warning(&self) -> Option<String> {
-        self.warning.locked().clone()
-    }
+fn fallen_tokens_error(grant: Grant, seen: u64) -> Error {
+    Error::unavailable(format!(
+        "tokens have fallen from {seen} to {}, as after a restore, so fences would reject this holder: raise the store's counter, for which a database needs a correct clock; or reset the fences, and restart this process",
+        grant.token.counter()
+    ))
 }

@@ -8,7 +8,6 @@ use super::locks::Locks;
 use super::notifications::Notifications;
 use super::pause::DelayedRequests;
 use super::replica_loss::ReplicaLoss;
-use crate::engine::location::MISSING_FALLBACK_WARNING;
 use crate::engine::{Context, Event, EventSender};
 use crate::engines::redis::transport::counter_raises::CounterBounds;
 use crate::engines::redis::transport::node::{ClientContext, NodeEvent, Subscriber};
@@ -157,12 +156,6 @@ impl Locks {
         claims
             .into_iter()
             .for_each(|claim| self.events.send(Event::AskAgain(claim)));
-    }
-
-    pub(crate) fn fallback_warning(&self) -> Option<String> {
-        self.has_fallback_clients
-            .load(Ordering::Relaxed)
-            .then(|| MISSING_FALLBACK_WARNING.to_owned())
     }
 
     pub(crate) fn close(&self) {

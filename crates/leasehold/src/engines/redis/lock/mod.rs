@@ -11,6 +11,7 @@ pub(super) mod generation;
 pub(super) mod inspect;
 pub(super) mod locks;
 pub(super) mod messages;
+mod missing_fallback;
 pub(super) mod notifications;
 mod pause;
 pub(super) mod permits;

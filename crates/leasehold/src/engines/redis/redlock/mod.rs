@@ -225,6 +225,11 @@ impl Engine for RedlockEngine {
         Vec::from_iter(members.find_map(|member| member.locks.fallback_warning()))
     }
 
+    fn find_split(&self, resource: &ResourceName) -> Option<EngineFuture<Option<Error>>> {
+        let mut members = self.quorum.members.iter();
+        members.find_map(|member| member.locks.find_split(resource))
+    }
+
     fn close(&self) -> EngineFuture<()> {
         let quorum = Arc::clone(&self.quorum);
         quorum.closed.store(true, Ordering::Release);

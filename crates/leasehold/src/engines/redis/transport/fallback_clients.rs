@@ -4,14 +4,15 @@
 
 use super::config::Target;
 use crate::engine::location::FALLBACK_KEY_PREFIX;
+use leasehold_core::ResourceName;
 use leasehold_wire::{Reply, Space};
 use redis::{Cmd, cmd};
 
 /// The keys and channels that such clients would have.
-pub(super) struct FallbackClients(Space);
+pub(crate) struct FallbackClients(Space);
 
 impl FallbackClients {
-    pub(super) fn new(target: &Target) -> FallbackClients {
+    pub(crate) fn new(target: &Target) -> FallbackClients {
         let prefix = [target.space.prefix(), FALLBACK_KEY_PREFIX].concat();
         let space = Space::new(&prefix).expect("the suffix has no brace or control character");
         FallbackClients(if target.in_cluster {
@@ -24,6 +25,12 @@ impl FallbackClients {
     /// Asks whether one of them holds or waits for a lock.
     pub(super) fn active_query(&self) -> Cmd {
         cmd("EXISTS").arg(self.0.clients()).clone()
+    }
+
+    /// Asks whether one of them holds this lock. Also returns the slot of its key on a Cluster.
+    pub(crate) fn lock_query(&self, resource: &ResourceName) -> (Cmd, Option<u16>) {
+        let query = cmd("EXISTS").arg(self.0.lock(resource)).clone();
+        (query, self.0.slot_of(resource))
     }
 
     /// Asks whether one of them has ever connected to this database. A Cluster does not record that.
@@ -44,7 +51,7 @@ impl FallbackClients {
     }
 
     /// Interprets the reply to any of the queries.
-    pub(super) fn are_found(reply: Option<Reply>) -> bool {
+    pub(crate) fn are_found(reply: Option<Reply>) -> bool {
         match reply {
             Some(Reply::Int(keys)) => keys > 0,
             Some(Reply::List(channels)) => !channels.is_empty(),

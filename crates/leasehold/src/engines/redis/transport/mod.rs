@@ -10,7 +10,7 @@ pub(super) mod counter_raises;
 pub(super) mod errors;
 pub(crate) mod eviction;
 pub(super) mod failover;
-mod fallback_clients;
+pub(crate) mod fallback_clients;
 pub(super) mod features;
 pub(super) mod handshake;
 pub(super) mod node;

@@ -34,6 +34,12 @@ class StoresTest extends Fixture {
   }
 
   @Test
+  void aMissingUrlIsAnError() {
+    assertThatThrownBy(() -> closing(Leasehold.connect()).getLock(name).tryLock())
+        .hasMessageContainingAll("LEASEHOLD_URL", "sqlite:", "memory:");
+  }
+
+  @Test
   void redlockWorksWithoutOneOfThreeServers() throws Exception {
     List<RedisServer> servers =
         List.of(
