@@ -8,6 +8,7 @@ pub use crate::engines::sqlite::{default_path, second_default_file};
 pub use crate::error::ErrorCause;
 #[cfg(feature = "diagnose")]
 pub use crate::finding::text;
+pub use crate::lock::kinds::PoolMembers;
 pub use crate::lock::notice::{Notice, StoreSnapshot};
 pub use crate::net::file::open_text;
 pub use crate::runtime::{ClientLookups, Runtime, slow_lookup};

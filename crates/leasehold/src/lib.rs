@@ -127,7 +127,9 @@ pub use leasehold_core::{
 };
 pub use lock::detached_hold::DetachedHold;
 pub use lock::guard::{Detached, Guard, TransactionCheck};
-pub use lock::kinds::{Election, GuardSet, LeaderChanges, Lock, LockPool, LockSet, Mutex, RwLock};
+pub use lock::kinds::{
+    Election, GuardSet, LeaderChanges, Lock, LockPool, LockSet, MemberSet, Mutex, RwLock,
+};
 pub use lock::session::Owner;
 pub use observers::observer::{EventKind, LockEvent, Observer};
 pub use outcome::{Failure, GuardState, LossReason, Released};

@@ -22,6 +22,10 @@ pub struct Run {
     pub share: ShareArgs,
     #[command(flatten)]
     pub pool: PoolArgs,
+    /// With --any: take this many members at once, or none while too few are free; LEASEHOLD_MEMBER
+    /// separates them with commas
+    #[arg(long, value_name = "N", requires = "any")]
+    pub count: Option<usize>,
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]

@@ -11,8 +11,9 @@ use crate::output::stdout::{print, to_json, write_all};
 use crate::output::view::millis;
 use crate::store::client::{block_on, disconnect};
 use crate::store::{Store, reject_local_cooldown};
+use leasehold::Detached;
+use leasehold::internal::PoolMembers;
 use leasehold::internal::text::quoted;
-use leasehold::{Detached, LockPool};
 use serde::Serialize;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -117,7 +118,7 @@ fn try_acquire(args: &Acquire) -> Result<AcquireOutput, Fault> {
     signals::block(&signals::FORWARDED).map_err(os_fault)?;
 
     if let Some(members) = args.pool.members() {
-        LockPool::member_names(&args.name, members)?;
+        PoolMembers::new(&args.name, members)?;
     }
 
     let options = args.store.to_options();
@@ -149,6 +150,7 @@ async fn acquire_and_detach(
     let request = LockRequest {
         lock,
         members: args.pool.members(),
+        count: 1,
         waiting: args.waiting.to_options(),
         // A store does not record the TTL, so `renew` and `run --claim` read it from this name.
         program: format!(
@@ -163,7 +165,7 @@ async fn acquire_and_detach(
 
     let mut client = LockClient::new(&request, store);
     let guard = match client.acquire(&args.name, &signals).await {
-        Ok(guard) => guard,
+        Ok(mut guards) => guards.remove(0),
         Err(fault) => {
             client.abort().await;
             return Err(fault);

@@ -15,6 +15,7 @@ pub fn elect(args: Elect) -> Code {
         request: LockRequest {
             lock: args.policy.to_options(Share::Mutex),
             members: None,
+            count: 1,
             waiting: WaitOptions {
                 wait: Wait::Forever,
                 busy_exit: None,

@@ -8,6 +8,7 @@ use crate::output::released::{NOT_HELD_REASON, release_label, release_text};
 use crate::output::stderr::{print_message, printable};
 use crate::output::stdout::{print, print_as, print_json};
 use crate::store::client::with_client;
+use crate::store::pools::{PoolState, find_member};
 use crate::store::revoke::{FOREIGN_KEY_MESSAGE, revoke, revoked_text};
 use leasehold::internal::text::format_duration;
 use leasehold::{ClaimState, Client, Released};
@@ -18,6 +19,8 @@ use wildmatch::WildMatch;
 
 /// The listing only adds a hint, so it must not take long.
 const PATTERN_TIMEOUT: Duration = Duration::from_secs(5);
+
+const MAX_NAMED_MEMBERS: usize = 20;
 
 #[derive(Debug, Serialize)]
 struct ReleaseOutput<'a> {
@@ -42,13 +45,29 @@ fn release_claim(args: &Release, claim_id: &str) -> Result<Code, Fault> {
     let claim = parse_claim(claim_id)?;
     let (released, was_live) = with_client(&args.store.to_options(), async |client| {
         let hold = client.detached_hold(name, claim)?;
+        let member = async || {
+            client
+                .detached_hold(find_member(client, name, claim).await?, claim)
+                .ok()
+        };
+
         if !steps::is_running(client, claim).await {
-            return hold.release_or_revoke().await;
+            let result = hold.release_or_revoke().await?;
+            if result.0 != Released::Released
+                && let Some(hold) = member().await
+            {
+                return hold.release_or_revoke().await;
+            }
+            return Ok(result);
         }
 
         if !args.store.quiet {
             print_message("a command still runs under this claim; waiting for it to stop");
         }
+        let hold = match hold.inspect().await {
+            Ok(None) => member().await.unwrap_or(hold),
+            _ => hold,
+        };
         Ok((steps::stop_and_release(client, &hold, claim).await?, false))
     })?;
 
@@ -81,7 +100,7 @@ fn release_claim(args: &Release, claim_id: &str) -> Result<Code, Fault> {
 fn force_release(args: &Release) -> Result<Code, Fault> {
     let name = &args.name;
     let now = args.now;
-    let (revoked, detached_for, matches) = with_client(&args.store.to_options(), async |client| {
+    let (revoked, detached_for, hint) = with_client(&args.store.to_options(), async |client| {
         // After the revocation, the store no longer shows that a hold was detached.
         let detached_for = if now || args.store.quiet {
             None
@@ -90,12 +109,12 @@ fn force_release(args: &Release) -> Result<Code, Fault> {
         };
         let revoked = revoke(client, name, now).await?;
 
-        let matches = if revoked.holds == 0 && !args.store.quiet {
-            count_held_matches(client, name).await
+        let hint = if revoked.holds == 0 && !args.store.quiet {
+            describe_other_locks(client, name).await
         } else {
-            0
+            None
         };
-        Ok((revoked, detached_for, matches))
+        Ok((revoked, detached_for, hint))
     })?;
 
     if args.json {
@@ -131,13 +150,33 @@ fn force_release(args: &Release) -> Result<Code, Fault> {
         ));
     }
 
-    if matches > 0 {
-        print_message(format_args!(
-            "{} is taken as one name, so nothing was released; as a pattern of `leasehold list`, it matches held locks ({matches}): release each by its name",
-            printable(name)
-        ));
+    if let Some(hint) = hint {
+        print_message(hint);
     }
     Ok(exit::OK)
+}
+
+/// Says which held locks the user may have meant by the name of a free one.
+async fn describe_other_locks(client: &Client, name: &str) -> Option<String> {
+    let shown = printable(name);
+    let matches = count_held_matches(client, name).await;
+    if matches > 0 {
+        return Some(format!(
+            "{shown} is taken as one name, so nothing was released; as a pattern of `leasehold list`, it matches held locks ({matches}): release each by its name"
+        ));
+    }
+
+    let members = PoolState::read(client, name).await.members;
+    let mut names: Vec<&str> = members.iter().map(|lock| lock.resource.as_str()).collect();
+    if names.len() > MAX_NAMED_MEMBERS {
+        names.splice(MAX_NAMED_MEMBERS.., ["…"]);
+    }
+    (!names.is_empty()).then(|| {
+        let names = printable(&names.join(", "));
+        format!(
+            "nothing was released; if {shown} is a pool, release each member by its name: {names}"
+        )
+    })
 }
 
 /// Counts the held locks that `name` would match as a pattern. An error counts as none.

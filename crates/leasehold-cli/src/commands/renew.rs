@@ -8,6 +8,7 @@ use crate::output::released::NOT_HELD_REASON;
 use crate::output::stdout::print_as;
 use crate::output::view::millis;
 use crate::store::client::with_client;
+use crate::store::pools::find_member;
 use leasehold::internal::text::format_duration;
 use leasehold::{ClaimId, Client, Error};
 use serde::Serialize;
@@ -53,11 +54,19 @@ pub fn renew(args: Renew) -> Result<Code, Fault> {
 
 /// Renews the lease. Returns the time left on it, or `None` if the claim does not hold the lock.
 async fn extend(client: &Client, args: &Renew, claim: ClaimId) -> Result<Option<Duration>, Error> {
-    let before = client.inspect(&args.name).await?;
+    let mut before = client.inspect(&args.name).await?;
+    if latest_hold(&before, claim).is_none()
+        && let Some(member) = find_member(client, &args.name, claim).await
+    {
+        before = client.inspect(member).await?;
+    }
     let holder = latest_hold(&before, claim);
     let ttl = args.ttl.unwrap_or_else(|| recorded_ttl(holder));
 
-    let renewed = client.detached_hold(&args.name, claim)?.renew(ttl).await?;
+    let renewed = client
+        .detached_hold(&before.resource, claim)?
+        .renew(ttl)
+        .await?;
 
     // The store never shortens a lease, so the time left is the larger of the old one and the TTL.
     let remaining = holder

@@ -25,6 +25,7 @@ pub fn run(args: Run) -> Code {
                 ..args.policy.to_options(args.share.into())
             },
             members: args.pool.members(),
+            count: args.count.unwrap_or(1),
             waiting: args.waiting.to_options(),
             program: run::program_name(&args.command),
             skips_cooldown: args.reopen,

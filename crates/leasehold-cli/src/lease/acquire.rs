@@ -21,7 +21,7 @@ use crate::store::client::{disconnect, timeout_after_pause};
 use crate::store::notices::MAX_NOTICES;
 use crate::store::outages::OutageReporter;
 use crate::store::unreached::UnreachedWarning;
-use leasehold::internal::{FirstPause, Notice, slow_lookup};
+use leasehold::internal::{FirstPause, Notice, PoolMembers, slow_lookup};
 use leasehold::{
     Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, EventKind, Guard, HoldPolicy,
     Inspection, Instant, LockEvent, Observer,
@@ -63,6 +63,8 @@ pub struct LockRequest {
     pub lock: LockOptions,
     /// The members, if the name is that of a pool (`--any`).
     pub members: Option<Vec<String>>,
+    /// How many of them are acquired (`--count`).
+    pub count: usize,
     /// How long to wait.
     pub waiting: WaitOptions,
     /// The program name that others see for the holder.
@@ -120,12 +122,12 @@ impl<'a> LockClient<'a> {
         }
     }
 
-    /// Acquires the lock `name`, or a member of that pool. After an error, [`LockClient::abort`]
+    /// Acquires the lock `name`, or members of that pool. After an error, [`LockClient::abort`]
     /// completes the withdrawal.
     ///
     /// # Errors
     /// [`exit::BUSY`] if other clients held the lock until the timeout, or another [`Fault`].
-    pub async fn acquire(&mut self, name: &str, signals: &Signals) -> Result<Guard, Fault> {
+    pub async fn acquire(&mut self, name: &str, signals: &Signals) -> Result<Vec<Guard>, Fault> {
         // Invisible characters get their own warning when the arguments are parsed.
         let trimmed = name.trim_matches(|c: char| c.is_whitespace() && !is_invisible(c));
         // `cmd.exe` keeps single quotes, and env files keep both kinds.
@@ -166,7 +168,7 @@ impl<'a> LockClient<'a> {
         unless_signalled(signals, with_timeout).await
     }
 
-    async fn connect_and_wait(&mut self, name: &str) -> Result<Guard, Fault> {
+    async fn connect_and_wait(&mut self, name: &str) -> Result<Vec<Guard>, Fault> {
         let request = self.request;
         // A run may have several locks. The client connects for the first one.
         let is_first = self.client.is_none();
@@ -190,7 +192,7 @@ impl<'a> LockClient<'a> {
         }
 
         if let Some(members) = &request.members {
-            return self.wait_for_member(&client, name, members).await;
+            return self.wait_for_members(&client, name, members).await;
         }
 
         if request.skips_cooldown {
@@ -216,7 +218,7 @@ impl<'a> LockClient<'a> {
             Some(error) = self.fatal.recv() => return Err(error.into()),
         };
         if let Some(guard) = granted {
-            return Ok(guard);
+            return Ok(vec![guard]);
         }
 
         // The holder only improves the message, so a failed lookup does not change the exit code.
@@ -230,27 +232,29 @@ impl<'a> LockClient<'a> {
         ))
     }
 
-    async fn wait_for_member(
+    async fn wait_for_members(
         &mut self,
         client: &Client,
         name: &str,
         members: &[String],
-    ) -> Result<Guard, Fault> {
+    ) -> Result<Vec<Guard>, Fault> {
         let request = self.request;
         let pool = PoolRequest {
             name,
-            members,
+            members: PoolMembers::new(name, members)?,
+            count: request.count,
             options: &request.lock,
             skips_cooldown: request.skips_cooldown,
         };
         let reporting = async {
             sleep(WAIT_MESSAGE_DELAY).await;
-            pool.print_wait();
+            pool.print_wait(client).await;
             pending::<Infallible>().await
         };
 
         tokio::select! {
-            granted = pool.acquire(client, self.time_left()) => granted,
+            granted = pool.acquire(client, self.time_left()) => Ok(granted?.into_guards()),
+            never = post_blocked(client, BLOCKED_NOTICE_DELAY[1]) => match never {},
             never = reporting, if !request.quiet => match never {},
             Some(error) = self.fatal.recv() => Err(error.into()),
         }

@@ -1,39 +1,54 @@
-//! Acquires any member of a pool for a command, with the messages about its wait.
+//! Acquires members of a pool for a command, with the messages about its wait.
 
 use super::lock::apply_policy;
 use crate::args::options::LockOptions;
 use crate::output::exit;
 use crate::output::fault::Fault;
-use crate::output::stderr::print_message;
-use leasehold::{Client, Error, Guard, LockPool};
+use crate::output::stderr::{print_message, printable};
+use crate::output::view::client_text;
+use futures_util::future::join_all;
+use leasehold::internal::PoolMembers;
+use leasehold::{Client, Error, GuardSet};
+use std::sync::Arc;
 use std::time::Duration;
 
+/// A waiting command names the holders of this many members.
+const MAX_SHOWN_MEMBERS: usize = 8;
+
 /// The pool that a command names.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct PoolRequest<'a> {
     /// The pool's name.
     pub name: &'a str,
-    /// Its members, without duplicates.
-    pub members: &'a [String],
+    /// Its members.
+    pub members: Arc<PoolMembers>,
+    /// How many of them the command needs.
+    pub count: usize,
     /// The policy of each member.
     pub options: &'a LockOptions,
-    /// True if a member in cooldown is taken when none is free (`--reopen`).
+    /// True if members in cooldown are taken when too few are free (`--reopen`).
     pub skips_cooldown: bool,
 }
 
 impl PoolRequest<'_> {
-    /// Acquires a member, within `timeout` if there is one.
+    /// Acquires the members, within `timeout` if there is one.
     ///
     /// # Errors
-    /// [`exit::BUSY`] if no member became free, or another [`Fault`].
-    pub async fn acquire(self, client: &Client, timeout: Option<Duration>) -> Result<Guard, Fault> {
+    /// [`exit::BUSY`] if too few became free, or another [`Fault`].
+    pub async fn acquire(
+        &self,
+        client: &Client,
+        timeout: Option<Duration>,
+    ) -> Result<GuardSet, Fault> {
         let pool = client
-            .pool(self.name, self.members)?
-            .with(|lock| apply_policy(lock, self.options).full_ttl(true));
+            .pool_of(Arc::clone(&self.members))?
+            .with(|lock| apply_policy(lock, self.options).full_ttl(true))
+            .several(self.count)?;
 
-        if self.skips_cooldown {
-            if let Some(guard) = pool.try_acquire().await? {
-                return Ok(guard);
+        // The other members keep their cooldown.
+        for _ in (0..self.count).filter(|_| self.skips_cooldown) {
+            if let Some(guards) = pool.try_acquire().await? {
+                return Ok(guards);
             }
             self.reopen_one(client).await?;
         }
@@ -45,9 +60,8 @@ impl PoolRequest<'_> {
         granted.ok_or_else(|| self.busy_fault())
     }
 
-    /// The run needs one member, so the others keep their cooldown.
-    async fn reopen_one(self, client: &Client) -> Result<(), Error> {
-        for member in LockPool::member_names(self.name, self.members)? {
+    async fn reopen_one(&self, client: &Client) -> Result<(), Error> {
+        for member in self.members.names() {
             if client.reopen(member).await? {
                 break;
             }
@@ -55,21 +69,41 @@ impl PoolRequest<'_> {
         Ok(())
     }
 
-    fn busy_fault(self) -> Fault {
-        let message = format!(
-            "{} was not granted: no member of the pool (size {}) was found free",
-            self.name,
-            self.members.len()
-        );
-        Fault::new(exit::BUSY, message)
+    fn busy_fault(&self) -> Fault {
+        let size = self.members.names().len();
+        let reason = match self.count {
+            1 => format!("no member of the pool (size {size}) was found free"),
+            count => {
+                format!("fewer than {count} members of the pool (size {size}) were found free")
+            }
+        };
+        Fault::new(
+            exit::BUSY,
+            format!("{} was not granted: {reason}", self.name),
+        )
     }
 
-    /// Tells the user what the command waits for.
-    pub fn print_wait(self) {
-        let size = self.members.len();
-        print_message(format_args!(
-            "waiting for {}: any member of a pool of {size}",
-            self.name
-        ));
+    /// Tells the user what the command waits for, and who has the first members.
+    pub async fn print_wait(&self, client: &Client) {
+        let names = self.members.names();
+        let wanted = match self.count {
+            1 => "any member".to_owned(),
+            count => format!("any {count} members"),
+        };
+        let mut message = format!(
+            "waiting for {}: {wanted} of a pool of {}",
+            self.name,
+            names.len()
+        );
+
+        let shown = names.iter().take(MAX_SHOWN_MEMBERS);
+        let locks = join_all(shown.map(|name| client.inspect(name))).await;
+        for lock in locks.iter().flatten() {
+            if let Some(holder) = lock.holders.first() {
+                let name = printable(lock.resource.as_str());
+                message += &format!("; {name} is held by {}", client_text(holder));
+            }
+        }
+        print_message(message);
     }
 }

@@ -20,6 +20,9 @@ pub struct LockView {
     waiters: Vec<ClaimView>,
     /// The total number of permits.
     permits: Option<u32>,
+    /// Present only if `waiters` wait for a pool: its number of members.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pool_size: Option<u32>,
     /// Present only if `waiters` is not the whole queue.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     more_waiters: bool,
@@ -51,6 +54,7 @@ impl From<&Inspection> for LockView {
             holders: lock.holders.iter().map(ClaimView::from).collect(),
             waiters: lock.waiters.iter().map(ClaimView::from).collect(),
             permits: lock.permits,
+            pool_size: lock.pool_size,
             more_waiters: lock.has_more_waiters,
             overloaded: lock.is_overloaded,
         }
@@ -193,9 +197,14 @@ pub fn summary_columns<'a>(
         String::new()
     };
 
+    let no_holder = match lock.pool_size {
+        Some(size) => format!("(a pool of {size})"),
+        None => "-".into(),
+    };
+
     [
         printable(lock.resource.as_str()),
-        holder.map_or("-".into(), |holder| client_text(holder) + &more),
+        holder.map_or(no_holder, |holder| client_text(holder) + &more),
         holder
             .and_then(|holder| holder.since)
             .map_or("-".into(), format_duration),
@@ -238,6 +247,42 @@ pub fn inspect_table(lock: &Inspection) -> String {
         text += "More waiters follow: only the front of the queue is shown.\n";
     }
     text
+}
+
+/// Returns the output of `inspect` for a pool with waiters: its taken members, and then its queue.
+pub fn pool_tables(pool: &Inspection, members: &[Inspection]) -> String {
+    format!(
+        "{}: a pool of {}, {} taken, {} waiting\n\n{}\n{}",
+        printable(pool.resource.as_str()),
+        pool.pool_size.unwrap_or_default(),
+        members.len(),
+        waiter_count(pool),
+        list_table(members),
+        inspect_table(pool)
+    )
+}
+
+/// Names the first held locks that would be the members of a pool with the name of `lock`.
+pub fn members_note(lock: &Inspection, members: &[Inspection]) -> String {
+    const MAX_SHOWN: usize = 8;
+
+    let describe = |member: &Inspection| {
+        let [name, holder, ..] = summary_columns(member, member.holders.iter());
+        format!("{name} by {holder}")
+    };
+    let shown: Vec<String> = members.iter().take(MAX_SHOWN).map(describe).collect();
+    let more = if members.len() > MAX_SHOWN {
+        "; …"
+    } else {
+        ""
+    };
+
+    format!(
+        "if {} is a pool, these members are taken ({}): {}{more}",
+        printable(lock.resource.as_str()),
+        members.len(),
+        shown.join("; ")
+    )
 }
 
 /// Describes the client of a holder or waiter.

@@ -7,6 +7,7 @@ mod default_file;
 mod fingerprint;
 pub mod notices;
 pub mod outages;
+pub mod pools;
 pub mod revoke;
 pub mod unreached;
 mod url_file;

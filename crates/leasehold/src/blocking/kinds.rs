@@ -43,7 +43,7 @@ pub struct LockSet {
 #[derive(Clone, Debug)]
 #[must_use = "if unused, the locks are released immediately"]
 pub struct GuardSet {
-    inner: crate::GuardSet,
+    pub(super) inner: crate::GuardSet,
 }
 
 impl LockSet {
@@ -105,6 +105,11 @@ impl LockSet {
 }
 
 impl GuardSet {
+    /// See [`crate::GuardSet::members`].
+    pub fn members(&self) -> Vec<&str> {
+        self.inner.members()
+    }
+
     /// Returns clones of the guards, sorted by lock name; see [`crate::GuardSet::guards`].
     pub fn guards(&self) -> Vec<Guard> {
         self.inner

@@ -26,7 +26,7 @@ mod kinds;
 mod pool;
 
 pub use kinds::{Election, GuardSet, LeaderChanges, LockSet, RwLock};
-pub use pool::LockPool;
+pub use pool::{LockPool, MemberSet};
 
 use crate::engine::Inspection;
 use crate::fence::{Dialect, Fence, FenceError};

@@ -1,6 +1,6 @@
 //! Blocking pools.
 
-use super::{Guard, Lock};
+use super::{Guard, GuardSet, Lock};
 use crate::runtime::block_on;
 use crate::{Error, ResourceName};
 use std::time::Duration;
@@ -18,6 +18,14 @@ impl LockPool {
         LockPool {
             inner: self.inner.with(|inner| configure(Lock { inner }).inner),
         }
+    }
+
+    /// See [`crate::LockPool::several`].
+    ///
+    /// # Errors
+    /// Same as [`crate::LockPool::several`].
+    pub fn several(&self, count: usize) -> Result<MemberSet, Error> {
+        self.inner.several(count).map(|inner| MemberSet { inner })
     }
 
     /// See [`crate::LockPool::name`].
@@ -66,5 +74,61 @@ impl LockPool {
     /// Same as [`crate::LockPool::acquire_timeout`].
     pub fn acquire_timeout(&self, timeout: Duration) -> Result<Option<Guard>, Error> {
         Ok(block_on(self.inner.acquire_timeout(timeout))?.map(Guard::from_async))
+    }
+}
+
+/// Several members of a pool, which are acquired together; see [`crate::MemberSet`].
+#[derive(Clone, Debug)]
+#[must_use = "members are not held until they are acquired"]
+pub struct MemberSet {
+    inner: crate::MemberSet,
+}
+
+impl MemberSet {
+    /// Acquires the members, runs `work`, and releases them; see [`crate::MemberSet::using`].
+    ///
+    /// # Errors
+    /// Same as [`crate::MemberSet::using`].
+    pub fn using<T, E: From<Error>>(
+        &self,
+        timeout: impl Into<Option<Duration>>,
+        work: impl FnOnce(GuardSet) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let scope = block_on(self.inner.enter(timeout.into()))?;
+
+        let work = || {
+            work(GuardSet {
+                inner: scope.guards(),
+            })
+        };
+        #[cfg(feature = "tracing")]
+        let work = || scope.span().in_scope(work);
+        let result = work();
+
+        block_on(scope.exit(result))
+    }
+
+    /// See [`crate::MemberSet::try_acquire`].
+    ///
+    /// # Errors
+    /// Same as [`crate::MemberSet::try_acquire`].
+    pub fn try_acquire(&self) -> Result<Option<GuardSet>, Error> {
+        self.acquire_timeout(Duration::ZERO)
+    }
+
+    /// See [`crate::MemberSet::acquire`].
+    ///
+    /// # Errors
+    /// Same as [`crate::MemberSet::acquire`].
+    pub fn acquire(&self) -> Result<GuardSet, Error> {
+        block_on(self.inner.acquire()).map(|inner| GuardSet { inner })
+    }
+
+    /// See [`crate::MemberSet::acquire_timeout`].
+    ///
+    /// # Errors
+    /// Same as [`crate::MemberSet::acquire_timeout`].
+    pub fn acquire_timeout(&self, timeout: Duration) -> Result<Option<GuardSet>, Error> {
+        Ok(block_on(self.inner.acquire_timeout(timeout))?.map(|inner| GuardSet { inner }))
     }
 }

@@ -229,6 +229,7 @@ impl ClientBuilder {
         let runtime = Runtime::with_lookups("leasehold-driver", lookups).map_err(os_error)?;
 
         let router = EventRouter::default();
+        let client_label = self.label.clone();
         let mut client_info = ClientInfo::this_process(self.label);
         client_info.program = self.program.unwrap_or(client_info.program);
         client_info.pid = self.pid.unwrap_or(client_info.pid);
@@ -254,6 +255,7 @@ impl ClientBuilder {
                 engine,
                 runtime,
                 client_id,
+                client_label,
                 timing,
                 observers,
             },

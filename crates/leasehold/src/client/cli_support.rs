@@ -8,7 +8,7 @@ use super::{CALL_TIMEOUT, Client};
 use crate::error::Error;
 use crate::lock::detached_hold::DetachedHold;
 use crate::lock::guard::Guard;
-use crate::lock::kinds::Lock;
+use crate::lock::kinds::{Lock, LockPool, PoolMembers};
 use crate::lock::notice::{Notice, StoreSnapshot};
 use crate::runtime::Unpoisoned;
 use leasehold_core::{ClaimId, PermitRequest, ResourceName};
@@ -104,6 +104,15 @@ impl Client {
             .min_hold(MIN_NOTICE_DURATION)
             .try_acquire()
             .await
+    }
+
+    /// Like [`Client::pool`], for members that are already validated.
+    ///
+    /// # Errors
+    /// Same as [`Client::mutex`].
+    #[doc(hidden)]
+    pub fn pool_of(&self, members: Arc<PoolMembers>) -> Result<LockPool, Error> {
+        LockPool::new(&self.session, members)
     }
 
     /// Returns the mutex that lets only one process at a time resume a ticket, which is the agent's

@@ -10,7 +10,7 @@ pub use builder::ClientBuilder;
 use crate::engine::{ClaimState, Inspection};
 use crate::error::Error;
 use crate::lock::detached_hold::DetachedHold;
-use crate::lock::kinds::{Election, Lock, LockPool, LockSet, RwLock};
+use crate::lock::kinds::{Election, Lock, LockPool, LockSet, PoolMembers, RwLock};
 use crate::lock::notice::StoreSnapshot;
 use crate::lock::session::ClientSession;
 use crate::outcome::Released;
@@ -142,13 +142,14 @@ impl Client {
     ///
     /// # Errors
     /// [`ErrorKind::Config`](crate::ErrorKind::Config) for no members, more than 4,096, an empty
-    /// one, or one whose full name is not a valid [`ResourceName`].
+    /// one, one with white space or an invisible character at an end, or one whose
+    /// full name is not a valid [`ResourceName`].
     pub fn pool(
         &self,
         name: impl AsRef<str>,
         members: impl IntoIterator<Item = impl Display>,
     ) -> Result<LockPool, Error> {
-        LockPool::new(&self.session, name.as_ref(), members)
+        self.pool_of(PoolMembers::new(name.as_ref(), members)?)
     }
 
     /// Returns an election, whose leader is the holder of the mutex `name`.
@@ -222,6 +223,8 @@ impl Client {
     }
 
     /// Returns every lock that a Leasehold client holds or waits for in this store, sorted by name.
+    /// The waiters of a pool are listed under the pool's name.
+    ///
     /// On Redis, a lock may be missing for its first second, because each client registers its
     /// locks at most once a second. [`Client::inspect`] has no such delay.
     ///
@@ -276,10 +279,10 @@ impl Client {
     /// clients do not exclude each other. Includes those of a fallback database. `leasehold doctor`
     /// runs more checks.
     ///
-    /// Four warnings are added later, and logged with the `tracing` feature: when unused records
-    /// cannot be removed from the store, when a database's tokens cannot be raised after a restore,
-    /// when Redis has lost the replica that grants waited for, and when a guard outlives [`Lock::using`], and so
-    /// keeps its [end token](crate::Guard::end_token) from being cancelled.
+    /// Three warnings are added later, and logged with the `tracing` feature: when unused records
+    /// cannot be removed from the store, when Redis has lost the replica that grants waited for, and
+    /// when a guard outlives [`Lock::using`], and so keeps its [end token](crate::Guard::end_token)
+    /// from being cancelled.
     pub fn warnings(&self) -> Vec<String> {
         self.url_warnings
             .iter()

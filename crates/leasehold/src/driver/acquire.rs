@@ -34,13 +34,15 @@ pub(crate) struct LockSpec {
     /// A hold that another client has acquired, to keep renewing instead of making a new claim.
     pub(crate) resumed: Option<ResumedHold>,
     pub(crate) pool_role: Option<PoolRole>,
+    /// See [`Request::is_probably_busy`](crate::engine::Request::is_probably_busy).
+    pub(crate) is_probably_busy: bool,
 }
 
 /// What a mutex is to the pool of the given name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum PoolRole {
     Member(ResourceName),
-    /// It orders the pool's waiters, and is hidden from observers.
+    /// It orders the pool's waiters, so it need not survive a failover. Observers do not see it.
     Queue(ResourceName),
 }
 

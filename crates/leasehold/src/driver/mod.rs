@@ -31,6 +31,7 @@ pub(crate) use acquire::{LockSpec, PoolRole, PreparedLock, WaitLimit};
 pub(crate) use hold::{ActiveHold, HoldState, reply_to_released};
 pub(crate) use observers::Observers;
 pub(crate) use renew::lease_terms;
+pub(crate) use reports::PoolWait;
 pub(crate) use resume::ResumedHold;
 
 use crate::engine::labels::Labels;
@@ -69,6 +70,7 @@ pub(crate) struct Driver {
     engine: Arc<dyn Engine>,
     runtime: Runtime,
     client_id: u64,
+    client_label: Option<String>,
     timing: Timing,
     observers: Observers,
     /// The labels of single claims, which the engine adds to the client info that it stores.
@@ -104,6 +106,7 @@ pub(crate) struct DriverParts {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) runtime: Runtime,
     pub(crate) client_id: u64,
+    pub(crate) client_label: Option<String>,
     pub(crate) timing: Timing,
     pub(crate) observers: Observers,
 }
@@ -143,6 +146,7 @@ impl Driver {
             engine: parts.engine,
             runtime: parts.runtime,
             client_id: parts.client_id,
+            client_label: parts.client_label,
             timing: parts.timing,
             observers: parts.observers,
             labels: router.labels.clone(),
@@ -355,6 +359,10 @@ impl Driver {
                 .unwrap_or_else(|| Err(Error::unanswered()))
         });
         reply.await.unwrap_or_else(|| Err(shutdown_error()))
+    }
+
+    pub(crate) fn client_label(&self) -> Option<&str> {
+        self.client_label.as_deref()
     }
 
     /// Rejects all new claims, and returns the queues of the existing ones.

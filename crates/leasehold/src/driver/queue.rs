@@ -127,7 +127,7 @@ impl LockQueue {
         let options = QueueOptions {
             want: spec.permits,
             policy: spec.policy,
-            confirmation: driver.confirmation(&spec.resource, &spec.policy),
+            confirmation: driver.confirmation_for(&spec),
             timing: driver.timing,
             waits: mode == QueueMode::Wait,
             full_ttl: spec.full_ttl,
@@ -181,7 +181,7 @@ impl Driver {
         let deferred = DeferEvents::new();
         let mut state = queue.state.locked();
         // Replicas come and go while a claim lives.
-        let confirmation = self.confirmation(&queue.spec.resource, &queue.spec.policy);
+        let confirmation = self.confirmation_for(&queue.spec);
         state.machine.set_confirmation(confirmation);
 
         // Read under the lock, so that the machine's time never goes back.
@@ -470,6 +470,7 @@ impl QueueStep<'_> {
             restriction: self.restriction_of(claim),
             operation,
             awaited: self.awaited && !is_renewal,
+            is_probably_busy: self.queue.spec.is_probably_busy,
             deadline: request.io_deadline,
             extended_deadline: request.extended_deadline,
         });
@@ -510,7 +511,14 @@ impl QueueStep<'_> {
         match event {
             QueueEvent::Granted { task, claim, token } => {
                 let hold = ActiveHold::new(self.queue, claim, token, self.now);
-                let waited = self.now.since(task.joined_at);
+                // The wait for a member has begun with that for its pool.
+                let is_member = self.queue.spec.member().is_some();
+                let began_at = if is_member {
+                    task.began_at
+                } else {
+                    task.joined_at
+                };
+                let waited = self.now.since(began_at);
                 hold.lock().waited = waited;
 
                 self.set_hold(claim, Some(Arc::clone(&hold)));
@@ -618,17 +626,25 @@ impl QueueStep<'_> {
         let claim = self.state.claims.remove(index);
         self.end_wait(&claim);
 
+        let mut is_detached = false;
         if let Some(hold) = claim.hold {
             hold.set_deadline(None);
             let mut state = hold.lock();
             state.done = true;
+            is_detached = state.detached;
             self.effects.callbacks_to_drop.append(&mut state.on_lost);
             drop(state);
             self.effects.changed_holds.push(hold);
         }
 
-        if self.queue.spec.label.is_some() {
-            self.driver.labels.remove(&self.queue.spec.resource, id);
+        let spec = &self.queue.spec;
+        match spec.label {
+            Some(_) if is_detached => {
+                let is_exclusive = spec.permits.is_exclusive();
+                self.driver.labels.keep(&spec.resource, id, is_exclusive);
+            }
+            Some(_) => self.driver.labels.remove(&spec.resource, id),
+            None => {}
         }
         self.driver.remove_claim(id, claim.is_ending);
     }

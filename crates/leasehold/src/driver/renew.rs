@@ -1,6 +1,7 @@
 //! Renewals outside a claim's state machine: for detached holds and for downgrades.
 
 use super::Driver;
+use super::acquire::{LockSpec, PoolRole};
 use super::hold::ActiveHold;
 use crate::engine::{Operation, Request};
 use crate::error::Error;
@@ -28,6 +29,13 @@ impl Driver {
         self.engine
             .confirmation(resource)
             .overridden_by(policy.durability)
+    }
+
+    pub(super) fn confirmation_for(&self, spec: &LockSpec) -> Confirmation {
+        match spec.pool_role {
+            Some(PoolRole::Queue(_)) => Confirmation::None,
+            _ => self.confirmation(&spec.resource, &spec.policy),
+        }
     }
 
     /// Sends a renewal and waits for its reply.

@@ -1,10 +1,13 @@
-//! Turns what happens in a queue into events for the observers.
+//! Turns what happens in a queue or a pool into events for the observers.
 
+use super::Driver;
 use super::acquire::PoolRole;
 use super::hold::ActiveHold;
 use super::queue::{QueueMode, QueueStep};
+use crate::error::Error;
 use crate::observers::observer::{EventKind, LockEvent};
-use leasehold_core::{ClaimId, Instant};
+use crate::outcome::Failure;
+use leasehold_core::{ClaimId, Instant, ResourceName};
 use std::time::Duration;
 
 impl QueueStep<'_> {
@@ -64,5 +67,66 @@ impl QueueStep<'_> {
             release_latency,
             kind,
         });
+    }
+}
+
+/// Reports an acquire of a pool. If it succeeds, its members report the attempt and the grant. If
+/// not, the pool does, also when this is dropped.
+pub(crate) struct PoolWait<'a> {
+    driver: &'a Driver,
+    pool: &'a ResourceName,
+    began_at: Instant,
+    is_waiting: bool,
+    failure: Option<Failure>,
+}
+
+impl<'a> PoolWait<'a> {
+    pub(crate) fn start(driver: &'a Driver, pool: &'a ResourceName, is_waiting: bool) -> Self {
+        let wait = PoolWait {
+            driver,
+            pool,
+            began_at: driver.runtime.now(),
+            is_waiting,
+            failure: Some(Failure::Cancelled),
+        };
+        wait.report(Duration::ZERO, EventKind::PoolWaitStarted);
+        wait
+    }
+
+    pub(crate) fn finish<T>(mut self, result: &Result<Option<T>, Error>) {
+        self.failure = match result {
+            Ok(Some(_)) => None,
+            Ok(None) if self.is_waiting => Some(Failure::TimedOut),
+            Ok(None) => Some(Failure::Held),
+            Err(_) if self.driver.is_shut_down() => Some(Failure::Cancelled),
+            Err(error) => Some(Failure::Error(error.clone())),
+        };
+    }
+
+    fn report(&self, elapsed: Duration, kind: EventKind) {
+        if self.driver.observers.is_empty() {
+            return;
+        }
+
+        self.driver.observers.report(LockEvent {
+            resource: self.pool.clone(),
+            // No single claim stands for the wait.
+            claim: ClaimId::new(self.driver.client_id, 0),
+            elapsed,
+            release_latency: None,
+            kind,
+        });
+    }
+}
+
+impl Drop for PoolWait<'_> {
+    fn drop(&mut self) {
+        let waited = self.driver.runtime.now().since(self.began_at);
+        self.report(waited, EventKind::PoolWaitEnded);
+
+        if let Some(failure) = self.failure.take() {
+            self.report(Duration::ZERO, EventKind::Attempt);
+            self.report(waited, EventKind::Failed(failure));
+        }
     }
 }

@@ -10,43 +10,72 @@
 use super::{ClientInfo, ClientUsage};
 use crate::runtime::Unpoisoned;
 use leasehold_core::{ClaimId, ResourceName};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
 /// The limit per client info. Claims beyond it show their client's label.
 const MAX_TOTAL_LABEL_BYTES: usize = 32 * 1024;
 
-/// The labels of one client's open claims. The driver writes them, and engines read them.
+/// Any process may release a detached hold, so a client keeps the labels of only its latest ones.
+const MAX_DETACHED_LABELS: usize = 256;
+
+/// The labels of one client's claims. The driver writes them, and engines read them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Labels(Arc<Mutex<LabelsByResource>>);
+pub(crate) struct Labels(Arc<Mutex<AllLabels>>);
 
-/// The labels of each resource, by the serial number of their claim.
-type LabelsByResource = BTreeMap<Box<str>, BTreeMap<u64, Arc<str>>>;
+#[derive(Debug, Default)]
+struct AllLabels {
+    /// The labels of each resource, by the serial number of their claim.
+    by_resource: BTreeMap<Box<str>, BTreeMap<u64, Arc<str>>>,
+    /// The claims among them that were detached, oldest first.
+    detached: VecDeque<(ResourceName, ClaimId)>,
+}
 
-impl Labels {
-    pub(crate) fn insert(&self, resource: &ResourceName, claim: ClaimId, label: Arc<str>) {
-        self.0
-            .locked()
-            .entry(resource.as_str().into())
-            .or_default()
-            .insert(claim.serial(), label);
-    }
-
-    pub(crate) fn remove(&self, resource: &ResourceName, claim: ClaimId) {
-        let mut all = self.0.locked();
-        let Some(labels) = all.get_mut(resource.as_str()) else {
+impl AllLabels {
+    fn remove(&mut self, resource: &ResourceName, claim: ClaimId) {
+        let Some(labels) = self.by_resource.get_mut(resource.as_str()) else {
             return;
         };
 
         labels.remove(&claim.serial());
         if labels.is_empty() {
-            all.remove(resource.as_str());
+            self.by_resource.remove(resource.as_str());
+        }
+    }
+}
+
+impl Labels {
+    pub(crate) fn insert(&self, resource: &ResourceName, claim: ClaimId, label: Arc<str>) {
+        let by_resource = &mut self.0.locked().by_resource;
+        let labels = by_resource.entry(resource.as_str().into()).or_default();
+        labels.insert(claim.serial(), label);
+    }
+
+    pub(crate) fn remove(&self, resource: &ResourceName, claim: ClaimId) {
+        self.0.locked().remove(resource, claim);
+    }
+
+    /// Keeps the label of a claim that was detached. An exclusive one shows that the earlier holds
+    /// of its resource have ended.
+    pub(crate) fn keep(&self, resource: &ResourceName, claim: ClaimId, is_exclusive: bool) {
+        let mut all = self.0.locked();
+        let has_ended = |(name, _): &(ResourceName, ClaimId)| is_exclusive && name == resource;
+        let (mut ended, kept): (VecDeque<_>, _) = all.detached.drain(..).partition(has_ended);
+        all.detached = kept;
+
+        all.detached.push_back((resource.clone(), claim));
+        if all.detached.len() > MAX_DETACHED_LABELS {
+            ended.extend(all.detached.pop_front());
+        }
+        for (resource, earlier) in ended.iter().filter(|(_, earlier)| *earlier != claim) {
+            all.remove(resource, *earlier);
         }
     }
 
     pub(crate) fn get(&self, resource: &ResourceName, claim: ClaimId) -> Option<Arc<str>> {
         self.0
             .locked()
+            .by_resource
             .get(resource.as_str())?
             .get(&claim.serial())
             .cloned()
@@ -54,7 +83,7 @@ impl Labels {
 
     /// Adds the labels of all claims to `client_json`, a string that ends with a client's JSON.
     pub(crate) fn append_all(&self, client_json: &str) -> Option<String> {
-        append_labels(client_json, self.0.locked().values().flatten())
+        append_labels(client_json, self.0.locked().by_resource.values().flatten())
     }
 
     /// Adds the label of one claim to `client_json`. `None` if it has none.
@@ -67,7 +96,8 @@ impl Labels {
         let all = self.0.locked();
         append_labels(
             client_json,
-            all.get(resource)?
+            all.by_resource
+                .get(resource)?
                 .get_key_value(&claim.serial())
                 .into_iter(),
         )
@@ -79,7 +109,8 @@ impl Labels {
         resource: &ResourceName,
         client_json: &str,
     ) -> Option<String> {
-        append_labels(client_json, self.0.locked().get(resource.as_str())?.iter())
+        let all = self.0.locked();
+        append_labels(client_json, all.by_resource.get(resource.as_str())?.iter())
     }
 }
 
@@ -214,6 +245,34 @@ mod tests {
                 < MAX_TOTAL_LABEL_BYTES + 100
         );
         claims().for_each(|claim| labels.remove(&name, claim));
-        assert!(labels.0.locked().is_empty());
+        assert!(labels.0.locked().by_resource.is_empty());
+    }
+
+    #[test]
+    fn only_the_latest_detached_holds_keep_their_labels() {
+        let labels = Labels::default();
+        let name = |number: u64| ResourceName::new(&number.to_string()).unwrap();
+        let detach = |resource, serial, is_exclusive| {
+            let claim = ClaimId::new(1, serial);
+            labels.insert(&name(resource), claim, "a".into());
+            labels.keep(&name(resource), claim, is_exclusive);
+        };
+        let has_label = |resource, serial| {
+            labels
+                .get(&name(resource), ClaimId::new(1, serial))
+                .is_some()
+        };
+
+        for serial in [1, 2, 2] {
+            detach(0, serial, true);
+            detach(1, serial + 10, false);
+        }
+        assert_eq!(
+            [(0, 1), (0, 2), (1, 11), (1, 12)].map(|(a, b)| has_label(a, b)),
+            [false, true, true, true]
+        );
+
+        (100..1000).for_each(|serial| detach(serial, serial, true));
+        assert_eq!(labels.0.locked().by_resource.len(), MAX_DETACHED_LABELS);
     }
 }

@@ -411,6 +411,8 @@ pub struct Request {
     /// True if a task of the calling thread's runtime awaits the reply. An engine may prefer a
     /// connection of that runtime then.
     pub awaited: bool,
+    /// True if a claim will probably find its lock held. An engine may then skip a fast path.
+    pub is_probably_busy: bool,
     /// When the request times out. A renewal that succeeds later still counts.
     pub deadline: Instant,
     /// Replaces `deadline` once the engine has sent [`Parked::UntilDurable`].
@@ -441,6 +443,7 @@ impl Request {
             restriction: None,
             operation,
             awaited: false,
+            is_probably_busy: false,
             deadline: Instant::FAR,
             extended_deadline: None,
         }
@@ -572,6 +575,9 @@ pub struct Inspection {
     pub is_overloaded: bool,
     /// The total number of permits; `None` for a mutex, or if there is no holder.
     pub permits: Option<u32>,
+    /// In a listing: the number of members, if `waiters` wait for a pool of this name. The
+    /// `permits` of each are then the members that it needs.
+    pub pool_size: Option<u32>,
 }
 
 impl Inspection {
@@ -584,6 +590,7 @@ impl Inspection {
             has_more_waiters: false,
             is_overloaded: false,
             permits: None,
+            pool_size: None,
         }
     }
 

@@ -4,6 +4,7 @@
 //! by itself. The name encodes the fact. A *monitor* is `leasehold top` or the dashboard, which
 //! uses notices to tell how a hold ended, and to find deadlocks.
 
+use super::kinds::pool_queue::list_as_pool;
 use crate::engine::{ClaimInfo, Inspection, Usage};
 use leasehold_core::{ClaimId, ResourceName};
 
@@ -75,16 +76,18 @@ impl Notice {
 }
 
 impl StoreSnapshot {
-    /// Separates the notices of a store from its locks.
+    /// Separates the notices of a store from its locks, and gives the waiters of pools their names.
     pub(crate) fn from_locks(mut locks: Vec<Inspection>) -> StoreSnapshot {
+        let is_hidden = |lock: &mut Inspection| lock.resource.as_str().starts_with(PREFIX);
+        let hidden: Vec<Inspection> = locks.extract_if(.., is_hidden).collect();
+
         let mut notices = Vec::new();
-        locks.retain_mut(|lock| {
-            let Some(name) = lock.resource.as_str().strip_prefix(PREFIX) else {
-                return true;
-            };
-            notices.extend(Notice::parse(name).zip(lock.holders.pop()));
-            false
-        });
+        for mut lock in hidden {
+            match Notice::parse(&lock.resource.as_str()[PREFIX.len()..]) {
+                Some(notice) => notices.extend(lock.holders.pop().map(|holder| (notice, holder))),
+                None => list_as_pool(lock, &mut locks),
+            }
+        }
 
         StoreSnapshot {
             locks,

@@ -105,6 +105,7 @@ impl ClientSession {
             label: None,
             resumed: None,
             pool_role: None,
+            is_probably_busy: false,
         }
     }
 

@@ -98,6 +98,10 @@ pub enum EventKind {
     Lost(LossReason),
     /// Four fifths of `max_hold` have elapsed.
     NearMaxHold,
+    /// An acquire of a pool has ended. `Attempt` and `Failed` follow if it got no member.
+    PoolWaitEnded,
+    /// An acquire of a pool has begun. Each member that it gets has its own `Attempt` and `Granted`.
+    PoolWaitStarted,
     /// A renewal succeeded while the hold was in doubt.
     Recovered,
     /// The lock was released, or handed off to another task of this client ([`LockEvent::release_latency`]).

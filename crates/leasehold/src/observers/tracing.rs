@@ -82,6 +82,8 @@ impl Observer for Tracing {
                 log_event!(debug, event, "a server failed", server = &**server)
             }
             EventKind::OutsideQueue => log_event!(debug, event, "waiting outside the queue"),
+            EventKind::PoolWaitEnded => log_event!(debug, event, "no longer waiting for a member"),
+            EventKind::PoolWaitStarted => log_event!(debug, event, "waiting for a member"),
             EventKind::SlotWaitEnded => log_event!(debug, event, "no longer waiting for a slot"),
             EventKind::SlotWaitStarted => log_event!(debug, event, "waiting for a slot"),
             EventKind::Unprotected => log_event!(

@@ -1,5 +1,6 @@
 //! A pool grants any one of its members, each of which is a plain mutex.
 
+use futures_util::future::join_all;
 use leasehold::engines::memory::MemoryStore;
 use leasehold::{
     Client, ClientBuilder, Error, ErrorKind, EventKind, Guard, LockEvent, LockPool, Observer, Owner,
@@ -305,30 +306,177 @@ async fn last_round_tries_at_most_sixteen_members() {
 }
 
 #[tokio::test]
-async fn queue_and_busy_members_are_not_listed_or_counted() {
+async fn waiters_are_listed_in_order_under_the_name_of_their_pool() {
+    let store = MemoryStore::new();
+    let client = connect_with(Client::builder().label("web".to_owned()), &store).await;
+    let pool = client.pool("gpu", 0..2).unwrap();
+    let _held = take_all(&pool).await;
+
+    let _first = start_waiter(pool.clone().with(|lock| lock.label("job 1"))).await;
+    let _second = start_waiter(pool.clone()).await;
+    let pair = pool.several(2).unwrap();
+    let _third = tokio::spawn(async move { pair.acquire().await });
+    let _other_list = start_waiter(client.pool("gpu", [1]).unwrap()).await;
+    let locks = client.list().await.unwrap();
+
+    let names: Vec<_> = locks.iter().map(|lock| lock.resource.as_str()).collect();
+    assert_eq!(names, ["gpu", "gpu:0", "gpu:1"]);
+    assert_eq!((locks[0].pool_size, locks[0].holders.len()), (Some(2), 0));
+    let waiters = locks[0].waiters.iter().map(|waiter| {
+        let label = waiter.client_info().unwrap().label.as_deref();
+        (label.unwrap(), waiter.permits.unwrap())
+    });
+    let waiters: Vec<_> = waiters.collect();
+    let same_list = [("job 1", 1), ("web", 1), ("web", 2)];
+    assert!(waiters.windows(3).any(|three| three == same_list));
+    assert_eq!(waiters.len(), 4);
+}
+
+#[tokio::test]
+async fn observers_see_waits_and_timeouts_but_no_busy_member() {
     let store = MemoryStore::new();
     let held = take_all(&connect(&store).await.pool("gpu", [0]).unwrap()).await;
     let log = Arc::new(EventLog::default());
     let client = connect_with(Client::builder().observer(log.clone()), &store).await;
+    let pool = client.pool("gpu", [0]).unwrap();
 
-    let waiter = start_waiter(client.pool("gpu", [0]).unwrap()).await;
-    let locks = client.list().await.unwrap();
+    assert!(pool.try_acquire().await.unwrap().is_none());
+    assert!(pool.acquire_timeout(SHORT_WAIT).await.unwrap().is_none());
+    assert!(timeout(SHORT_WAIT, pool.acquire()).await.is_err());
+    let waiter = start_waiter(pool).await;
     drop(held);
     let _guard = result_of(waiter).await.unwrap();
 
-    let names: Vec<_> = locks.iter().map(|lock| lock.resource.as_str()).collect();
-    assert_eq!(names, ["gpu:0"]);
     let events = log.0.lock().unwrap();
-    assert!(
-        events
-            .iter()
-            .all(|event| event.resource.as_str() == "gpu:0")
+    let describe = |event: &LockEvent| match event.kind() {
+        EventKind::Granted(_) => format!("{} Granted", event.resource),
+        kind => format!("{} {kind:?}", event.resource),
+    };
+    let failed = |cause| {
+        format!("gpu PoolWaitStarted, gpu PoolWaitEnded, gpu Attempt, gpu Failed({cause}), ")
+    };
+    assert_eq!(
+        Vec::from_iter(events.iter().map(describe)).join(", "),
+        ["Held", "TimedOut", "Cancelled"].map(failed).concat()
+            + "gpu PoolWaitStarted, gpu:0 Attempt, gpu:0 Granted, gpu PoolWaitEnded"
     );
-    let kinds: Vec<_> = events.iter().map(LockEvent::kind).collect();
-    assert!(
-        matches!(kinds[..], [EventKind::Attempt, EventKind::Granted(_)]),
-        "{kinds:?}"
-    );
+    assert!(events[7].elapsed() >= SHORT_WAIT);
+    assert!(events[14].elapsed() >= SHORT_WAIT / 2);
+}
+
+#[tokio::test]
+async fn member_with_an_invisible_end_is_rejected() {
+    let client = connect(&MemoryStore::new()).await;
+
+    for member in [" 1", "1 ", "1\u{a0}", "\u{feff}1", "1\u{200b}", "1\u{3000}"] {
+        let error = client.pool("gpu", ["0", member]).unwrap_err();
+
+        assert!(error.to_string().contains("trim it"), "{error}");
+    }
+    let valid = ["a b", "❤\u{fe0f}", "ന്\u{200d}", "ก\u{200b}ข"];
+    assert_eq!(take_all(&client.pool("gpu", valid).unwrap()).await.len(), 4);
+}
+
+#[tokio::test]
+async fn several_members_are_granted_together_or_not_at_all() {
+    let client = connect(&MemoryStore::new()).await;
+    let hour = Duration::from_secs(3600);
+    let pool = client.pool("gpu", 0..3).unwrap();
+    let pair = pool
+        .clone()
+        .with(|lock| lock.min_hold(hour))
+        .several(2)
+        .unwrap();
+    let mut held = take_all(&pool).await;
+    let mut freed = vec![held.pop().unwrap().member().unwrap().to_owned()];
+
+    assert!(pair.try_acquire().await.unwrap().is_none());
+    assert!(pair.acquire_timeout(SHORT_WAIT).await.unwrap().is_none());
+    let waiter = tokio::spawn(async move { pair.acquire().await });
+    sleep(SHORT_WAIT).await;
+    // The free member is neither kept nor in a cooldown.
+    let free = client.mutex(format!("gpu:{}", freed[0])).unwrap();
+    drop(free.acquire_timeout(MAX_WAIT).await.unwrap().unwrap());
+    freed.push(held.pop().unwrap().member().unwrap().to_owned());
+
+    let guards = timeout(MAX_WAIT, waiter).await.unwrap().unwrap().unwrap();
+    freed.sort();
+    assert_eq!(guards.members(), freed);
+    for count in [0, 4] {
+        assert_eq!(pool.several(count).unwrap_err().kind(), ErrorKind::Config);
+    }
+}
+
+#[tokio::test]
+async fn jobs_that_need_several_members_do_not_deadlock() {
+    let store = MemoryStore::new();
+    let in_use = Mutex::new(BTreeSet::new());
+    let job = async |count| {
+        let client = connect(&store).await;
+        let members = client.pool("gpu", 0..4).unwrap().several(count).unwrap();
+        let work = async |guards: leasehold::GuardSet| {
+            let names: Vec<String> = guards.members().into_iter().map(String::from).collect();
+            assert_eq!(names.len(), count);
+            assert!(
+                names
+                    .iter()
+                    .all(|name| in_use.lock().unwrap().insert(name.clone()))
+            );
+            sleep(Duration::from_millis(10)).await;
+            in_use.lock().unwrap().retain(|name| !names.contains(name));
+            Ok::<_, Error>(())
+        };
+        members.using(MAX_WAIT, work).await.unwrap();
+    };
+
+    join_all([2, 2, 3, 1, 2, 4, 2, 3].map(job)).await;
+}
+
+#[tokio::test]
+async fn newcomers_do_not_starve_a_waiter_for_most_of_a_large_pool() {
+    let store = MemoryStore::new();
+    let pool = connect(&store).await.pool("gpu", 0..32).unwrap();
+    let load = join_all((0..60).map(async |number| {
+        loop {
+            let _guard = pool.acquire().await.unwrap();
+            sleep(Duration::from_millis(10 + number)).await;
+        }
+    }));
+    let most = connect(&store)
+        .await
+        .pool("gpu", 0..32)
+        .unwrap()
+        .several(24)
+        .unwrap();
+    let waiter = async {
+        sleep(SHORT_WAIT).await;
+        most.acquire_timeout(MAX_WAIT).await.unwrap()
+    };
+
+    tokio::select! {
+        _ = load => unreachable!("the load is endless"),
+        guards = waiter => assert_eq!(guards.unwrap().members().len(), 24),
+    }
+}
+
+#[tokio::test]
+async fn waiter_of_a_large_pool_takes_a_free_member_without_a_turn() {
+    let store = MemoryStore::new();
+    let client = connect(&store).await;
+    let pool = client.pool("id", 0..32).unwrap();
+    let held = take_all(&pool).await;
+    // This waiter gets the turn, and is then no longer polled.
+    let mut stuck = Box::pin(pool.acquire());
+    assert!(timeout(SHORT_WAIT * 5, &mut stuck).await.is_err());
+    drop(held);
+
+    let granted = timeout(
+        MAX_WAIT,
+        connect(&store).await.pool("id", 0..32).unwrap().acquire(),
+    )
+    .await;
+
+    assert!(granted.unwrap().is_ok());
 }
 
 #[tokio::test]
@@ -411,6 +559,17 @@ mod on_redis {
         }
 
         assert!(costs.iter().any(|cost| *cost <= 8), "{costs:?}");
+    }
+
+    #[tokio::test]
+    async fn busy_member_costs_one_round_trip() {
+        let Fixture { pool, proxy, .. } = &start(200, 200).await;
+        let before = proxy.round_trips();
+
+        assert!(pool.try_acquire().await.unwrap().is_none());
+
+        let cost = proxy.round_trips() - before;
+        assert!(cost < 300, "{cost}");
     }
 
     #[tokio::test]

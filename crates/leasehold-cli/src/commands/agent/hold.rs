@@ -99,8 +99,7 @@ impl fmt::Display for HoldLoss {
 impl AgentHold {
     /// Creates the hold for locks that were granted just now.
     pub fn new(guards: GuardSet, mut request: Box<AcquireRequest>) -> AgentHold {
-        // A pool's list can be long, and the hold no longer needs it.
-        request.members = None;
+        request.on_granted(&guards);
 
         let granted_at = now();
         AgentHold {

@@ -4,8 +4,9 @@ use super::responses::ErrorCode;
 use crate::args::options::{DEFAULT_TTL, LockOptions, Permits, Share};
 use crate::lease::lock::{apply_policy, build_lock};
 use crate::store::Store;
+use leasehold::internal::PoolMembers;
 use leasehold::url::Url;
-use leasehold::{Client, Credentials, Error, Lock, LockPool, LockSet, Renewal};
+use leasehold::{Client, Credentials, Error, GuardSet, Lock, LockSet, MemberSet, Renewal};
 use serde::Deserialize;
 use serde::de::value::StrDeserializer;
 use serde::de::{self, Deserializer, IgnoredAny, MapAccess, Visitor};
@@ -13,6 +14,7 @@ use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The protocol version that this agent speaks.
@@ -84,6 +86,11 @@ pub struct AcquireRequest {
     pub name: String,
     /// For a pool: its members, of which any one is acquired.
     pub members: Option<Vec<String>>,
+    /// Replaces `members` once they are validated. All waiters of a pool share it.
+    #[serde(skip)]
+    pub pool: Option<Arc<PoolMembers>>,
+    /// For a pool: how many members are acquired, as a set.
+    pub count: Option<usize>,
     /// Several locks at once, instead of `name`.
     pub names: Vec<String>,
     /// For a semaphore: the permits to acquire, and its capacity.
@@ -308,10 +315,10 @@ enum AgentVerb {
 
 /// The fields of `acquire`.
 #[rustfmt::skip]
-const ACQUIRE_FIELDS: [&str; 16] = [
+const ACQUIRE_FIELDS: [&str; 17] = [
     "name", "names", "permits", "shared", "ttl_ms", "wait_ms", "max_hold_ms", "min_hold_ms",
     "lock_delay_ms", "silence_ms", "replicas", "fsync", "label", "local_queue", "members",
-    "keep_on_exit",
+    "keep_on_exit", "count",
 ];
 
 impl AgentVerb {
@@ -450,15 +457,19 @@ impl AcquireRequest {
     ///
     /// # Errors
     /// The options contradict each other, there are too many names, or a pool is invalid.
-    pub fn validate(&self) -> Result<(), Error> {
+    pub fn validate(&mut self) -> Result<(), Error> {
         let is_set = !self.names.is_empty();
         let has_permits = self.permits.is_some();
-        if let Some(members) = &self.members {
+        if let Some(members) = self.members.take() {
             if is_set || has_permits || self.shared.is_some() {
                 let msg = "the members of a pool are mutexes: leave names, permits and shared out";
                 return Err(Error::config(msg));
             }
-            return LockPool::member_names(&self.name, members).map(drop);
+            let pool = self.pool.insert(PoolMembers::new(&self.name, members)?);
+            return pool.check_count(self.count.unwrap_or(1));
+        }
+        if self.count.is_some() {
+            return Err(Error::config("count is for a pool: add members"));
         }
 
         if has_permits && self.shared.is_some() {
@@ -497,17 +508,30 @@ impl AcquireRequest {
         LockSet::new(locks.collect::<Result<Vec<_>, _>>()?)
     }
 
-    /// Returns the pool with its options, if the request is for one.
+    /// Returns the members to acquire with their options, if the request is for a pool.
     ///
     /// # Errors
     /// Same as [`Client::pool`].
-    pub fn pool(&self, client: &Client) -> Result<Option<LockPool>, Error> {
-        let Some(members) = &self.members else {
+    pub fn pool(&self, client: &Client) -> Result<Option<MemberSet>, Error> {
+        let Some(members) = self.pool.clone() else {
             return Ok(None);
         };
 
         let configure = |lock| self.with_label(apply_policy(lock, &self.options()));
-        Ok(Some(client.pool(&self.name, members)?.with(configure)))
+        let pool = client.pool_of(members)?.with(configure);
+        pool.several(self.count.unwrap_or(1)).map(Some)
+    }
+
+    /// Turns a request for a pool into one for the locks that it has got.
+    pub fn on_granted(&mut self, guards: &GuardSet) {
+        self.pool = None;
+        if self.count.is_some() {
+            let names = guards
+                .guards()
+                .iter()
+                .map(|guard| guard.resource().to_string());
+            self.names = names.collect();
+        }
     }
 
     /// Returns the options of each lock.

@@ -59,6 +59,9 @@ pub struct GrantResponse<'a> {
     /// For a pool, the member that was granted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub member: Option<&'a str>,
+    /// For a pool with a `count`, the members that were granted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<&'a str>,
     /// For several locks, the token of each.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tokens: BTreeMap<&'a str, AsString<Token>>,

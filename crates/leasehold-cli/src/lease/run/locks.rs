@@ -21,7 +21,7 @@ use crate::os::signals::Signals;
 use crate::output::exit;
 use crate::output::fault::Fault;
 use crate::output::view::{millis, timestamp};
-use leasehold::Instant;
+use leasehold::{Guard, Instant};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -77,9 +77,11 @@ pub async fn acquire_all(
         };
 
         report.waited = Some(now().since(started));
-        let lease = acquired?;
-        previous = held_lock(plan, run.client.store, &lease);
-        set.insert(position, lease);
+        // Only a pool has several leases, and it is the only name.
+        for (position, lease) in (position..).zip(acquired?) {
+            previous = held_lock(plan, run.client.store, &lease);
+            set.insert(position, lease);
+        }
     }
 
     record_grant(report, set);
@@ -95,13 +97,15 @@ async fn acquire_one(
     }: &mut Acquisition<'_, '_>,
     name: &str,
     report: &mut RunReport,
-) -> Result<Lease, Fault> {
+) -> Result<Vec<Lease>, Fault> {
     let lock = &plan.request.lock;
     let outer = find_outer_run(plan, name, client)?;
     report.joined |= outer.is_some();
 
     let (claim_text, ttl) = match (&outer, &plan.claim) {
-        (Some(outer), _) if outer.held.kill_on_loss => return Ok(joined_lease(outer.clone())),
+        (Some(outer), _) if outer.held.kill_on_loss => {
+            return Ok(vec![joined_lease(outer.clone())]);
+        }
         // With `--on-lost warn`, the outer keeper terminates nothing. So resume its claim like a
         // detached hold, which gives this run a deadline for its own keeper.
         (Some(OuterRun { held, .. }), _) => (&held.claim, Some(Duration::from_millis(held.ttl_ms))),
@@ -109,8 +113,8 @@ async fn acquire_one(
         (None, None) => {
             let granted = client.acquire(name, signals).await;
             report.was_busy = matches!(&granted, Err(fault) if fault.code == exit::BUSY);
-            let guard = granted.map_err(|fault| plan.request.waiting.apply_busy_exit(fault))?;
-            return Ok(Lease {
+            let guards = granted.map_err(|fault| plan.request.waiting.apply_busy_exit(fault))?;
+            let own_lease = |guard: Guard| Lease {
                 name: guard.resource().to_string(),
                 claim: guard.claim().to_string(),
                 token: guard.token().as_u64(),
@@ -118,7 +122,8 @@ async fn acquire_one(
                 partial_permits: lock.share.partial_permits(),
                 deadline: guard.deadline(),
                 source: LeaseSource::Own(guard),
-            });
+            };
+            return Ok(guards.into_iter().map(own_lease).collect());
         }
     };
 
@@ -133,7 +138,7 @@ async fn acquire_one(
         };
         resumption.resume(&connected).await
     };
-    unless_signalled(signals, resuming).await
+    Ok(vec![unless_signalled(signals, resuming).await?])
 }
 
 fn find_outer_run(
@@ -190,7 +195,7 @@ fn record_grant(report: &mut RunReport, set: &LeaseSet) {
     if let Some(member) = set.first().member() {
         report.member = Some(member.to_owned());
         report.name.clone_from(&set.first().name);
-        report.names = vec![report.name.clone()];
+        report.names = set.iter().map(|lease| lease.name.clone()).collect();
     }
 }
 

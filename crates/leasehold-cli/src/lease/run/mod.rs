@@ -252,8 +252,9 @@ fn command_env(plan: &RunPlan, store: &Store, set: &LeaseSet) -> Vec<(String, St
         ("LEASEHOLD_TOKEN".into(), set.first().token.to_string()),
         ("LEASEHOLD_CLAIM".into(), set.first().claim.clone()),
     ]);
-    if let Some(member) = set.first().member() {
-        variables.push(("LEASEHOLD_MEMBER".into(), member.into()));
+    let members: Vec<&str> = set.iter().filter_map(Lease::member).collect();
+    if !members.is_empty() {
+        variables.push(("LEASEHOLD_MEMBER".into(), members.join(",")));
     }
     variables
 }

@@ -4,7 +4,8 @@ use crate::args::options::{Share, StoreOptions};
 use crate::keeper::kill_rules::KillTimes;
 use crate::lease::acquire::LockRequest;
 use crate::output::fault::Fault;
-use leasehold::{LockPool, ResourceName};
+use leasehold::ResourceName;
+use leasehold::internal::PoolMembers;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -62,7 +63,7 @@ impl RunPlan {
                     "--any is for one pool, not for several names: separate its members with commas, and quote a list that has spaces",
                 ));
             }
-            LockPool::member_names(&self.names[0], members)?;
+            PoolMembers::new(&self.names[0], members)?.check_count(self.request.count)?;
         }
 
         // The shell splits `--permits 1 / 5`, so the slash arrives as a lock name.

@@ -15,7 +15,7 @@ pub struct RunReport {
     pub name: String,
     /// All locks.
     pub names: Vec<String>,
-    /// The member that a pool granted. `name` is then its full name.
+    /// The first member that a pool granted. `name` is then its full name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub member: Option<String>,
     /// The time of the request.

@@ -4,7 +4,7 @@
 mod stores;
 
 use crate::support::agent::Agent;
-use crate::support::{TestDir, code, err, out};
+use crate::support::{TestDir, code, err, out, wait_for};
 use serde_json::{Value, json};
 use std::process::Output;
 
@@ -244,4 +244,91 @@ fn agent_rejects_an_invalid_pool_and_locks_nothing() {
     }
 
     assert!(agent.is_free("gpu") && agent.is_free("gpu:a"));
+}
+
+#[test]
+fn run_takes_several_members_or_none() {
+    let dir = TestDir::new();
+
+    let output = shell(
+        &dir,
+        "leasehold acquire gpu:1 >/dev/null
+         leasehold run gpu --any 0..2 --count 2 --report report -- printenv LEASEHOLD_MEMBER
+         leasehold run gpu --any 0..2 --count 3 --wait 0s -- true || echo $?
+         leasehold run gpu --any 0..2 --count 4 -- true || echo $?
+         leasehold run gpu --count 2 -- true || echo $?
+         leasehold inspect gpu:0",
+    );
+
+    assert_eq!(out(&output), "0,2\n75\n64\n64\ngpu:0: free\n", "{output:?}");
+    let report: Value = serde_json::from_str(&dir.read("report")).unwrap();
+    assert_eq!(report["names"], json!(["gpu:0", "gpu:2"]));
+}
+
+#[test]
+fn agent_grants_several_members_as_a_set() {
+    let dir = TestDir::new();
+    let mut agent = Agent::start(&dir, &dir.url());
+
+    let grant = agent.acquire(json!({"name": "gpu", "members": ["b", "a"], "count": 2}));
+
+    assert_eq!(grant["members"], json!(["a", "b"]));
+    assert_eq!(grant["tokens"]["gpu:a"], grant["token"]);
+    assert!(grant["claims"]["gpu:b"].is_string());
+}
+
+#[test]
+fn exhausted_pool_shows_its_members_and_its_waiters() {
+    let dir = TestDir::new();
+    for name in ["gpu:0", "gpu:1", "gpus"] {
+        dir.output(&["acquire", name, "--ttl", "10m", "--label", "nightly"]);
+    }
+    let start = |label: &str| {
+        let pool = [
+            "run", "gpu", "--any", "0..1", "--label", label, "--", "true",
+        ];
+        let job = dir.start(label, &pool);
+        let message = || dir.read(&format!("{label}.err"));
+        wait_for("the message", || {
+            message().contains("nightly").then_some(())
+        });
+        job
+    };
+
+    let _jobs = ["first", "second"].map(start);
+
+    let pool = dir.inspect("gpu");
+    assert_eq!(pool["pool_size"], 2);
+    assert_eq!(pool["members"].as_array().unwrap().len(), 2);
+    let waiters = pool["waiters"].as_array().unwrap();
+    assert_eq!(
+        Vec::from_iter(waiters.iter().map(|one| &one["label"])),
+        ["first", "second"]
+    );
+    let text = out(&dir.output(&["inspect", "gpu"]));
+    assert!(
+        text.starts_with("gpu: a pool of 2, 2 taken, 2 waiting\n"),
+        "{text}"
+    );
+    assert!(out(&dir.output(&["list", "gpu"])).contains("(a pool of 2)"));
+}
+
+#[test]
+fn name_of_a_pool_leads_to_its_member() {
+    let dir = TestDir::new();
+
+    let output = shell(
+        &dir,
+        r#"eval "$(leasehold acquire staging --any red, --ttl 10m)"
+           leasehold inspect staging
+           leasehold release staging --force
+           leasehold renew staging --claim $claim >/dev/null
+           leasehold release stag --claim $claim >/dev/null || echo $?
+           leasehold release staging --claim $claim
+           leasehold inspect staging:red"#,
+    );
+
+    let expected = "staging: free\nnobody holds it\n70\nreleased\nstaging:red: free\n";
+    assert_eq!(out(&output), expected, "{output:?}");
+    assert_eq!(err(&output).matches("staging:red").count(), 2, "{output:?}");
 }

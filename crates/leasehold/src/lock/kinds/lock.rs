@@ -102,9 +102,15 @@ impl Lock {
 
     /// Returns a member of `pool` with this lock's options. It has no owner, since a second acquire
     /// of a pool must take a second member.
-    pub(super) fn to_member(&self, pool: &ResourceName, member: &ResourceName) -> Lock {
+    pub(super) fn to_member(
+        &self,
+        pool: &ResourceName,
+        member: &ResourceName,
+        is_probably_busy: bool,
+    ) -> Lock {
         let lock = self.clone().modify(|spec| {
             spec.resource = member.clone();
+            spec.is_probably_busy = is_probably_busy;
             spec.pool_role = Some(PoolRole::Member(pool.clone()));
         });
         Lock {

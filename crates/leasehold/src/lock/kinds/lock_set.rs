@@ -241,7 +241,7 @@ impl LockSet {
             .guards
             .iter()
             .try_for_each(|guard| guard.check(Duration::ZERO))?;
-        Ok(Some(GuardSet::new(std::mem::take(&mut partial.guards))))
+        Ok(Some(partial.complete()))
     }
 
     fn now(&self) -> Instant {
@@ -251,11 +251,19 @@ impl LockSet {
 
 /// The locks of a set that were acquired so far. No work has been done under them, so dropping this
 /// releases them without a `min_hold` cooldown.
-struct PartialLockSet {
-    guards: Vec<Guard>,
+#[derive(Default)]
+pub(super) struct PartialLockSet {
+    pub(super) guards: Vec<Guard>,
 }
 
 impl PartialLockSet {
+    /// Returns the guards as a set, and keeps none.
+    pub(super) fn complete(&mut self) -> GuardSet {
+        self.guards
+            .sort_by(|one, other| one.resource().cmp(other.resource()));
+        GuardSet::new(std::mem::take(&mut self.guards))
+    }
+
     /// Acquires the remaining locks in order; false if one is busy. Stops waiting if an earlier one
     /// is lost, since the set is then incomplete and other clients may be waiting for the rest.
     async fn acquire_rest(
@@ -381,13 +389,21 @@ impl GuardSet {
         }
     }
 
-    pub(super) fn into_guards(self) -> Vec<Guard> {
+    /// Returns the guards, sorted by lock name.
+    #[doc(hidden)]
+    pub fn into_guards(self) -> Vec<Guard> {
         self.guards
     }
 
     /// Returns the guards, sorted by lock name.
     pub fn guards(&self) -> &[Guard] {
         &self.guards
+    }
+
+    /// Returns the members that a [`MemberSet`](crate::MemberSet) has acquired, sorted as text.
+    /// Empty for other locks.
+    pub fn members(&self) -> Vec<&str> {
+        self.guards.iter().filter_map(Guard::member).collect()
     }
 
     /// Returns the name and the fence of each lock, sorted by name. Run their statements in this

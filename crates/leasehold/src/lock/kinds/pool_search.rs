@@ -1,17 +1,23 @@
-//! One acquire of a pool: its turn in the queue, and its rounds over the members.
-//!
-//! A *round* tries each member once, without waiting. Members are tried one at a time, so the
-//! search never has a second one to give back.
+//! One acquire of a pool: its turn in the queue, and the pace of its rounds over the members.
 
-use super::pool::{LockPool, has_costly_requests};
-use crate::driver::{ActiveHold, Driver, WaitLimit};
+use super::pool_queue::{has_costly_requests, reservation};
+use super::pool_round::Rounds;
+use super::{GuardSet, LockPool};
+use crate::driver::{ActiveHold, Driver, PoolWait, WaitLimit};
 use crate::error::Error;
-use crate::lock::guard::Guard;
+use futures_util::future::{Either, select};
 use leasehold_core::{Instant, RequestError};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The pause between two rounds is the time waited so far divided by this, within the limits below.
+/// In a pool of this size, a waiter tries [`EARLY_ATTEMPTS`] members before it queues. Such a pool is
+/// often mostly free, and its waiters would otherwise get their members one after the other.
+const MIN_LARGE_POOL_SIZE: usize = 32;
+const EARLY_ATTEMPTS: usize = 2;
+
+/// The pause between two rounds is the time since the waiter's turn began divided by this, within
+/// the limits below. Its time in the queue does not count, or each pause would lengthen the next.
 const PAUSE_DIVISOR: u32 = 20;
 const MIN_PAUSE_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_PAUSE_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,7 +30,8 @@ const COSTLY_ATTEMPT_INTERVAL: Duration = Duration::from_millis(200);
 /// then takes two requests, so its interval is doubled.
 const MAX_SMALL_POOL_SIZE: usize = 100;
 
-/// A waiter tries this many members at its timeout. One may have become free during its last pause,
+/// At its timeout, a waiter tries this many members for each that it needs.
+/// One may have become free during its last pause,
 /// or the waiter ahead of it may have crashed, and then the pool must not look busy.
 const LAST_ROUND_SIZE: usize = 16;
 
@@ -35,37 +42,53 @@ pub(super) struct MemberSearch<'a> {
     pool: &'a LockPool,
     driver: &'a Arc<Driver>,
     began_at: Instant,
-    /// The index of the first member to try. It is random, so that a pool that is mostly free takes
-    /// few attempts.
-    start: usize,
+    turn_at: Instant,
+    rounds: Rounds,
     attempts: usize,
 }
 
-impl<'a> MemberSearch<'a> {
-    /// Rejects invalid options now, and not only after the wait in the queue.
-    pub(super) fn new(pool: &'a LockPool) -> Result<MemberSearch<'a>, Error> {
+impl MemberSearch<'_> {
+    /// Acquires the members within `timeout`. If that is zero, runs one round outside the queue.
+    pub(super) async fn run(
+        pool: &LockPool,
+        timeout: Option<Duration>,
+    ) -> Result<Option<GuardSet>, Error> {
+        // Invalid options are rejected now, and not only after the wait in the queue.
         pool.template.validate()?;
 
         let driver = pool.template.session().driver();
-        Ok(MemberSearch {
+        let size = pool.members.names.len();
+        // A random start takes few attempts in a pool that is mostly free.
+        let start = (driver.runtime().random() % size as u64) as usize;
+        let mut search = MemberSearch {
             pool,
             driver,
             began_at: driver.runtime().now(),
-            start: (driver.runtime().random() % pool.members.len() as u64) as usize,
+            turn_at: driver.runtime().now(),
+            rounds: Rounds::new(size, pool.count, start),
             attempts: 0,
-        })
+        };
+
+        let is_waiting = timeout != Some(Duration::ZERO);
+        let report = PoolWait::start(driver, pool.name(), is_waiting);
+        let result = if is_waiting {
+            search.wait(timeout).await
+        } else {
+            search.try_each().await
+        };
+        report.finish(&result);
+        result
     }
 
-    /// Runs one round, outside the queue.
-    pub(super) async fn try_each(mut self) -> Result<Option<Guard>, Error> {
+    async fn try_each(&mut self) -> Result<Option<GuardSet>, Error> {
         let request_timeout = self.pool.template.spec().policy.heartbeat_interval();
         let mut result = Ok(None);
         let mut give_up_at = Instant::FAR;
 
-        while self.attempts < self.pool.members.len() && self.now() < give_up_at {
+        while self.rounds.failed == 0 && self.now() < give_up_at {
             let sent_at = self.now();
             match self.try_next(Instant::FAR).await {
-                Ok(Some(guard)) => return Ok(Some(guard)),
+                Ok(Some(guards)) => return Ok(Some(guards)),
                 Ok(None) => {}
                 Err(error) if self.is_final(&error) => return Err(error),
                 // Another member may be on a server that is up. But a store that is silent must not
@@ -80,39 +103,87 @@ impl<'a> MemberSearch<'a> {
         result
     }
 
-    /// Waits for its turn in the queue, and then for a member.
-    pub(super) async fn wait(mut self, timeout: Option<Duration>) -> Result<Option<Guard>, Error> {
-        let limit = timeout.map_or(WaitLimit::Forever, WaitLimit::For);
+    /// Waits for its turn in the queue, and then for its members.
+    async fn wait(&mut self, timeout: Option<Duration>) -> Result<Option<GuardSet>, Error> {
         let deadline = timeout.map_or(Instant::FAR, |timeout| self.began_at + timeout);
+        let mut limit = timeout.map_or(WaitLimit::Forever, WaitLimit::For);
 
-        let queued = self.driver.acquire(&self.pool.queue, limit, None).await;
-        let hold = queued.map_err(|error| error.with_resource(self.pool.name()))?;
+        if self.pool.count == 1 && self.size() >= MIN_LARGE_POOL_SIZE {
+            if let Some(guards) = self.try_early(deadline).await {
+                return Ok(Some(guards));
+            }
+            if timeout.is_some() {
+                limit = WaitLimit::For(deadline.since(self.now()));
+            }
+        }
+
         // A waiter that loses its turn continues, since it has waited longest.
-        let turn = hold.map(|hold| QueueTurn {
-            driver: self.driver,
-            hold,
-        });
+        let driver = self.driver;
+        let queued = driver.acquire(&self.pool.queue, limit, None).await;
+        let hold = queued.map_err(|error| error.with_resource(self.pool.name()))?;
+        let turn = hold.map(|hold| HiddenHold { driver, hold });
+        self.turn_at = self.now();
 
         // Without a turn, only the last round remains.
         let deadline = if turn.is_some() { deadline } else { self.now() };
-        self.run_rounds(deadline).await
+        let needs_reservation =
+            turn.is_some() && self.pool.count > 1 && self.size() >= MIN_LARGE_POOL_SIZE;
+        if !needs_reservation {
+            return self.run_rounds(deadline).await;
+        }
+
+        let lock = reservation(&self.pool.members, self.pool.template.session());
+        let reserve = pin!(async {
+            let hold = driver.acquire(&lock, WaitLimit::Forever, None).await;
+            let _hold = hold.ok().flatten().map(|hold| HiddenHold { driver, hold });
+            std::future::pending::<()>().await;
+        });
+        match select(pin!(self.run_rounds(deadline)), reserve).await {
+            Either::Left((result, _)) => result,
+            Either::Right(((), rounds)) => rounds.await,
+        }
     }
 
-    async fn run_rounds(&mut self, deadline: Instant) -> Result<Option<Guard>, Error> {
-        let size = self.pool.members.len();
+    /// Tries a few members, unless the first waiter has reserved the free ones. An error is left for
+    /// the queue to report.
+    async fn try_early(&mut self, deadline: Instant) -> Option<GuardSet> {
+        let lock = reservation(&self.pool.members, self.pool.template.session());
+        // The other half of a timeout is for the queue.
+        let cutoff = self.began_at + deadline.since(self.began_at).min(MAX_PAUSE_INTERVAL * 2) / 2;
+        let inspection = pin!(self.driver.inspect(&lock.resource));
+        let expiry = pin!(
+            self.driver
+                .runtime()
+                .sleep_anywhere(cutoff.since(self.now()))
+        );
+        match select(inspection, expiry).await {
+            Either::Left((Ok(state), _)) if state.holders.is_empty() => {}
+            _ => return None,
+        }
+
+        for _ in 0..EARLY_ATTEMPTS {
+            if let Some(guards) = self.try_next(deadline).await.ok()? {
+                return Some(guards);
+            }
+        }
+        None
+    }
+
+    async fn run_rounds(&mut self, deadline: Instant) -> Result<Option<GuardSet>, Error> {
         // The turn can come after the deadline, if the client first had to reconnect.
         let cutoff = deadline.max(self.now()) + LAST_ROUND_TIMEOUT;
+        let last_round_size = self.size().min(LAST_ROUND_SIZE * self.pool.count);
         let mut was_busy = false;
         let mut max_attempts = usize::MAX;
 
         loop {
             let sent_at = self.now();
             if sent_at >= deadline {
-                max_attempts = max_attempts.min(self.attempts + size.min(LAST_ROUND_SIZE));
+                max_attempts = max_attempts.min(self.attempts + last_round_size);
             }
 
             let failure = match self.try_next(cutoff).await {
-                Ok(Some(guard)) => return Ok(Some(guard)),
+                Ok(Some(guards)) => return Ok(Some(guards)),
                 Ok(None) => None,
                 Err(error) if self.is_final(&error) => return Err(error),
                 // The cutoff left the store no time to reply, which is no sign of an outage.
@@ -135,28 +206,42 @@ impl<'a> MemberSearch<'a> {
 
     /// A pause ends at the `deadline`, but the limit on the rate applies to the last round too.
     fn next_attempt_at(&self, sent_at: Instant, deadline: Instant, was_busy: bool) -> Instant {
-        let size = self.pool.members.len();
         let mut next_at = self.now();
+        if self.rounds.holds_members() {
+            return next_at;
+        }
 
         // A failure pauses too, so that an outage is not met with a flood of claims.
-        if !was_busy || self.attempts.is_multiple_of(size) {
+        if !was_busy || self.rounds.is_at_start() {
             next_at = next_at.max(deadline.min(next_at + self.pause()));
         }
-        if self.attempts >= size {
+        if self.rounds.failed > 0 {
             next_at = next_at.max(sent_at + self.attempt_interval());
         }
         next_at
     }
 
     /// Tries the next member as a probe, so that observers count no failed attempt if it is busy.
-    async fn try_next(&mut self, cutoff: Instant) -> Result<Option<Guard>, Error> {
-        let members = &self.pool.members;
-        let member = &members[(self.start + self.attempts) % members.len()];
+    /// Returns the members once there are enough.
+    async fn try_next(&mut self, cutoff: Instant) -> Result<Option<GuardSet>, Error> {
+        let member = &self.pool.members.names[self.rounds.current()];
+        let is_probably_busy = self.attempts > 0 && !self.rounds.holds_members();
         self.attempts += 1;
 
-        let lock = self.pool.template.to_member(self.pool.name(), member);
+        let template = &self.pool.template;
+        let lock = template.to_member(self.pool.name(), member, is_probably_busy);
         let limit = WaitLimit::Probe(cutoff.since(self.now()));
-        lock.acquire_with(limit, Some(self.began_at)).await
+        match lock.acquire_with(limit, Some(self.began_at)).await {
+            Ok(guard) => Ok(self.rounds.record(guard)),
+            Err(error) => {
+                self.rounds.record(None);
+                Err(error)
+            }
+        }
+    }
+
+    fn size(&self) -> usize {
+        self.pool.members.names.len()
     }
 
     fn is_final(&self, error: &Error) -> bool {
@@ -164,7 +249,7 @@ impl<'a> MemberSearch<'a> {
     }
 
     fn pause(&self) -> Duration {
-        let waited = self.now().since(self.began_at);
+        let waited = self.now().since(self.turn_at);
         (waited / PAUSE_DIVISOR).clamp(MIN_PAUSE_INTERVAL, MAX_PAUSE_INTERVAL)
     }
 
@@ -175,7 +260,7 @@ impl<'a> MemberSearch<'a> {
             ATTEMPT_INTERVAL
         };
 
-        if self.pool.members.len() > MAX_SMALL_POOL_SIZE {
+        if self.size() > MAX_SMALL_POOL_SIZE {
             return interval * 2;
         }
         interval
@@ -186,13 +271,14 @@ impl<'a> MemberSearch<'a> {
     }
 }
 
-/// The hold on a pool's queue, which is released on drop. Unlike a guard, it has no tracing span.
-struct QueueTurn<'a> {
+/// A hold on a pool's queue or reservation, which is released on drop. Unlike a guard, it has no
+/// tracing span.
+struct HiddenHold<'a> {
     driver: &'a Arc<Driver>,
     hold: Arc<ActiveHold>,
 }
 
-impl Drop for QueueTurn<'_> {
+impl Drop for HiddenHold<'_> {
     fn drop(&mut self) {
         self.driver.start_release(&self.hold, true);
     }

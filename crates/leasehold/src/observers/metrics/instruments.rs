@@ -181,6 +181,8 @@ impl Instruments {
                 .renewal_failures
                 .get(error_label(error.kind()))
                 .increment(1),
+            EventKind::PoolWaitStarted => self.waiting.increment(1.0),
+            EventKind::PoolWaitEnded => self.waiting.decrement(1.0),
             EventKind::InDoubt => self.in_doubt.increment(1),
             EventKind::Recovered => self.recovered.increment(1),
             EventKind::NearMaxHold => self.near_max_hold.increment(1),

@@ -135,7 +135,19 @@ async fn check_labels(owner: &Client, other: &Client, lock: Lock) {
     drop(first);
     let second = second.await.unwrap();
     await_label(Some("订单 2")).await;
-    drop(second);
+
+    let claim = second.claim();
+    if second.detach().await.is_err() {
+        // A client with a fallback cannot detach.
+        return;
+    }
+    // The owner describes itself again for this waiter.
+    let waiter = lock.clone().label("later");
+    let waited = waiter.acquire_timeout(Duration::from_millis(1200)).await;
+    assert!(waited.unwrap().is_none());
+    await_label(Some("订单 2")).await;
+    let reservation = owner.detached_hold(lock.resource(), claim).unwrap();
+    reservation.release().await.unwrap();
 }
 
 async fn check_set_min_hold(one: &Client, two: &Client) {

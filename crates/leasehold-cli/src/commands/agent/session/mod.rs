@@ -41,7 +41,8 @@ use crate::store::revoke::revoke_holds;
 use futures_util::future::join_all;
 use leasehold::internal::Notice;
 use leasehold::{
-    ClaimId, ClaimState, Client, ClientInfo, Error, GuardSet, Inspection, Instant, LossReason,
+    ClaimId, ClaimState, Client, ClientInfo, Error, Guard, GuardSet, Inspection, Instant,
+    LossReason,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -268,7 +269,7 @@ impl Session {
         }
     }
 
-    fn acquire(self: &Rc<Session>, id: u64, req: Box<AcquireRequest>, read_at: Instant) {
+    fn acquire(self: &Rc<Session>, id: u64, mut req: Box<AcquireRequest>, read_at: Instant) {
         if let Err(error) = req.validate() {
             return self.outbox.fail(id, error);
         }
@@ -317,11 +318,10 @@ impl Session {
 
         if let Some(pool) = req.pool(client)? {
             // Boxed, so that the tasks of other locks stay small.
-            let guard = match req.wait_ms {
-                Some(_) => Box::pin(pool.acquire_timeout(wait)).await?,
-                None => Some(Box::pin(pool.acquire()).await?),
+            return match req.wait_ms {
+                Some(_) => Box::pin(pool.acquire_timeout(wait)).await,
+                None => Box::pin(pool.acquire()).await.map(Some),
             };
-            return Ok(guard.map(GuardSet::from));
         }
 
         let locks = req.locks(client)?;
@@ -363,7 +363,8 @@ impl Session {
             token: AsString(first.token()),
             claim: AsString(first.claim()),
             for_ms,
-            member: first.member(),
+            member: first.member().filter(|_| req.count.is_none()),
+            members: set_guards.iter().filter_map(Guard::member).collect(),
             tokens: set_guards
                 .iter()
                 .map(|guard| (guard.resource().as_str(), AsString(guard.token())))

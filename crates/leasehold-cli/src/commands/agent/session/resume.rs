@@ -51,7 +51,7 @@ impl Session {
             ));
         }
 
-        let request = AcquireRequest {
+        let mut request = AcquireRequest {
             keep_on_failure: resume.keep_on_failure,
             ..ticket.to_request()
         };

@@ -58,7 +58,7 @@ impl Locks {
         if options.spare > 0 {
             claims.mark_handing_off(request.claim);
         }
-        let contended = claims.is_contended(&request.resource, now);
+        let contended = request.is_probably_busy || claims.is_contended(&request.resource, now);
         drop(claims);
 
         // The counter is periodically raised to the server's clock, in case a failover has set it

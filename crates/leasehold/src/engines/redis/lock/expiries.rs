@@ -127,6 +127,9 @@ async fn remove_ended(locks: &Locks, due: &[(ClaimId, Expiry)]) {
         // Keep an entry that a later request has replaced during the removal.
         if entries.get(&claim) == Some(expiry) {
             entries.remove(&claim);
+            if let Some((resource, _)) = &expiry.detached {
+                locks.labels.remove(resource, claim);
+            }
         }
     }
 }
