@@ -53,9 +53,7 @@ pub fn reject_ignored_agent(options: &StoreOptions) -> Result<(), Fault> {
 
 /// True if the options or the environment have a URL.
 pub fn names_store(options: &StoreOptions) -> bool {
-    options.url.is_some()
-        || options.url_file.is_some()
-        || std::env::var_os("LEASEHOLD_URL").is_some()
+    options.url.is_some() || options.url_file.is_some() || is_set("LEASEHOLD_URL")
 }
 
 fn is_set(variable: &str) -> bool {
@@ -64,6 +62,6 @@ fn is_set(variable: &str) -> bool {
 
 fn no_store(reason: &str) -> Fault {
     Fault::usage(format!(
-        "no store is named, and {reason}, or confirm the local file with --url sqlite:"
+        "no store is named, and {reason}, or confirm the local file with LEASEHOLD_URL=sqlite: or --url sqlite:"
     ))
 }

@@ -25,7 +25,7 @@ use leasehold::url::{Scheme, Url};
 use leasehold::{Client, ClientBuilder, Error, EventKind, Fallback, LockEvent, Observer};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::path::{self, Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, Once, PoisonError};
 
 /// A store by its URL. Its `Debug` shows no secret.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -111,7 +111,7 @@ impl Store {
         let store = if url.text() == "sqlite:" {
             Store::default_file(options.quiet)?
         } else {
-            Store::from_user_url(&url, options.quiet)
+            Store::from_user_url(&url)
         };
 
         if is_default_file && let Some(second) = second_default_file() {
@@ -166,7 +166,10 @@ impl Store {
         Store::new(Url::for_file(encode_path(path)))
     }
 
-    fn from_user_url(url: &Url, quiet: bool) -> Store {
+    fn from_user_url(url: &Url) -> Store {
+        // An agent chooses the store for each of its clients.
+        static CAVEAT: Once = Once::new();
+
         let full = absolute_url(url);
         let caveat = if lacks_drive(url) {
             Some("a path without a drive letter names a different lock file on each drive")
@@ -176,10 +179,8 @@ impl Store {
         };
 
         let url = full.unwrap_or_else(|| url.clone());
-        if let Some(caveat) = caveat
-            && !quiet
-        {
-            print_message(format_args!("using {}: {caveat}", url.path()));
+        if let Some(caveat) = caveat {
+            CAVEAT.call_once(|| print_message(format_args!("using {}: {caveat}", url.path())));
         }
         Store::new(url)
     }

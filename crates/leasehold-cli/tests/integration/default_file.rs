@@ -60,6 +60,17 @@ fn dangling_link_is_replaced() {
 }
 
 #[test]
+fn users_own_dangling_link_is_an_error() {
+    let dir = TestDir::new();
+    fs::create_dir_all(dir.path(CRON_FILE).parent().unwrap()).unwrap();
+    symlink(dir.path("shared.db"), dir.path(CRON_FILE)).unwrap();
+
+    let output = reserve(&dir, CRON);
+
+    assert!(err(&output).contains("broken symbolic link"), "{output:?}");
+}
+
+#[test]
 fn home_that_is_not_writable_is_skipped() {
     let dir = TestDir::new();
     fs::write(dir.path("file"), "").unwrap();

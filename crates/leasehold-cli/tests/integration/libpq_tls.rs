@@ -223,6 +223,16 @@ fn url_keeps_its_meaning_where_psql_differs() {
     }
 }
 
+#[test]
+fn switch_of_another_driver_does_not_override_the_environment() {
+    let url = "jdbc:postgresql://localhost:PORT/postgres?user=app&useSSL=false";
+
+    let output = TestEnv::without_tls().leasehold(url, "PGSSLMODE=require", &["list"]);
+
+    assert!(err(&output).contains("TLS"), "{output:?}");
+    assert!(!output.status.success());
+}
+
 /// What `psql` does here depends on its version, and on that of TLS.
 #[test]
 fn certificate_for_another_server_does_not_break_prefer() {

@@ -134,6 +134,7 @@ fn libpq_variable_matters_only_if_it_selects_other_locks() {
             "PGDATABASE=shop PGUSER=shop PGSERVICE=shop",
         ),
         ("postgres://HOST?dbname=postgres", "PGDATABASE=shop"),
+        ("postgres://HOST?application_name=${HOSTNAME}", ""),
         ("postgres://HOST", "PGDATABASE=postgres PGUSER=shop"),
         ("postgres://HOST", "PGDATABASE= PGSERVICE= PGUSER=postgres"),
         ("postgres://postgres@HOST", "PGUSER=shop"),
@@ -368,6 +369,7 @@ fn other_schema_fails_only_for_a_lock_that_is_in_use_there() {
         ("", "?schema=public"),
         ("?schema=public", ""),
         ("", "?schema=shop"),
+        ("?schema=shop", ""),
     ] {
         let dir = TestDir::new();
         let holder = hold_job(&dir, &["--url", &url(theirs)]);

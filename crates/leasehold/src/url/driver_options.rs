@@ -6,6 +6,7 @@
 
 use super::opt_out::{NO_TLS, PREFER_TLS, UNVERIFIED_TLS, parse_bool};
 use super::parts::{Url, UrlOption};
+use super::scheme::Scheme;
 
 /// Options of JDBC and Go drivers that concern only the application's own statements and pools.
 #[rustfmt::skip]
@@ -33,7 +34,9 @@ pub(super) fn translate_options(url: &mut Url, prefers_tls: bool) {
     let odd_switches = url.options().filter_map(|it| odd_switch_warning(url, it));
     url.syntax_warnings = odd_switches.collect();
 
-    let tls = tls_option(&url.options, prefers_tls);
+    // PostgreSQL's driver has no `useSSL`, which therefore must not override `PGSSLMODE`.
+    let is_mysql = url.scheme == Scheme::MySql;
+    let tls = tls_option(&url.options, prefers_tls).filter(|tls| is_mysql || *tls != NO_TLS);
     if tls.is_none() && has_legacy_demand(&url.options) {
         let warning = "useSSL and requireSSL are ignored, since sslMode overrides them";
         url.syntax_warnings.push(warning.to_owned());

@@ -13,8 +13,12 @@ const DATABASE_VARIABLE: &str = "PGDATABASE";
 
 /// Rejects a URL whose locks are certainly not where its user expects them.
 pub(crate) fn reject(url: &Url) -> Result<(), Error> {
-    // A password may contain any text, and the server rejects a wrong one.
-    let public = url.redacted();
+    // A label selects no locks. A password may contain any text, and the server rejects a wrong one.
+    let mut unlabelled = url.clone();
+    unlabelled
+        .options
+        .retain(|option| !option.is("application_name"));
+    let public = unlabelled.redacted();
     if public
         .split_once("${")
         .is_some_and(|(_, rest)| rest.contains('}'))

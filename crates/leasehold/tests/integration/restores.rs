@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use leasehold::{Client, Guard};
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::{Pooler, PostgresServer};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -112,14 +112,12 @@ async fn postgres_with_a_clock_behind_grants_no_lower_token() {
 }
 
 async fn assert_tokens_have_fallen(client: &Client) {
-    // A request can also fail for the lost connection.
-    let deadline = Instant::now() + TIMEOUT;
-    let mut failures = 0;
-    while failures < 2 {
-        let error = client.mutex("a").unwrap().try_acquire().await.unwrap_err();
-        failures += u32::from(error.to_string().contains("tokens have fallen"));
-        assert!(Instant::now() < deadline, "{error}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
+    for _ in 0..2 {
+        let lock = client.mutex("a").unwrap();
+        let failed = tokio::time::timeout(TIMEOUT, lock.acquire()).await;
+
+        let error = failed.unwrap().unwrap_err();
+        assert!(error.to_string().contains("tokens have fallen"), "{error}");
     }
 }
 
@@ -139,7 +137,7 @@ async fn recreated_etcd_grants_no_lower_token() {
 
     assert_tokens_have_fallen(&client).await;
     let restarted = Client::connect(&url).await.unwrap();
-    release(acquire(&restarted, "b").await).await;
+    release(acquire(&restarted, "a").await).await;
 }
 
 #[tokio::test]

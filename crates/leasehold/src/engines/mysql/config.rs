@@ -9,15 +9,23 @@ use super::{CLEAR, FLOOR, SCHEMA, fill_floor_sql};
 use crate::engines::record::support::statements::one_line;
 use crate::error::Error;
 use crate::net::Verify;
+use crate::runtime::Unpoisoned;
 use crate::url::settings::{Settings, decode, format_address, host_and_port};
 use crate::url::{CredentialSource, Url, unknown_option};
 use futures_util::FutureExt;
 use leasehold_core::ResourceName;
 use mysql_async::{Conn, Opts, OptsBuilder, UrlError};
 use percent_encoding::percent_decode_str;
+use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Mutex;
 use std::time::Duration;
+
+/// The servers that have no usable TLS, and have refused this process's latest login without it.
+///
+/// The driver cannot continue in plain text on the same connection. A server counts each connection
+/// that is abandoned for that, and blocks the whole host after 100 without a successful login.
+static REFUSED_WITHOUT_TLS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// The server to connect to, and the credentials for it.
 pub(super) struct Target {
@@ -25,8 +33,6 @@ pub(super) struct Target {
     pub(super) options: Opts,
     /// True if the client falls back to plain text when the server has no usable TLS.
     pub(super) prefers_tls: bool,
-    /// True while that fallback works. A server counts each abandoned login against the client's host.
-    pub(super) skips_tls: AtomicBool,
     /// The server's address, for messages.
     pub(super) endpoint: String,
     /// Replaces the user and the password for each new connection.
@@ -115,7 +121,6 @@ impl Target {
         Ok(Target {
             options,
             prefers_tls,
-            skips_tls: AtomicBool::new(false),
             endpoint,
             credentials: CredentialSource::default(),
             #[cfg(feature = "tls")]
@@ -153,7 +158,7 @@ impl Target {
 
     /// Connects. If TLS is only preferred and is unavailable, retries without it.
     pub(super) async fn connect(&self, options: OptsBuilder) -> Result<Conn, mysql_async::Error> {
-        if self.skips_tls.load(Ordering::Relaxed) {
+        if self.prefers_tls && REFUSED_WITHOUT_TLS.locked().contains(&self.endpoint) {
             return self.connect_in_plain_text(options).await;
         }
 
@@ -175,7 +180,14 @@ impl Target {
         options: OptsBuilder,
     ) -> Result<Conn, mysql_async::Error> {
         let connected = log_in(options.ssl_opts(None)).await;
-        self.skips_tls.store(connected.is_ok(), Ordering::Relaxed);
+
+        let mut refused = REFUSED_WITHOUT_TLS.locked();
+        match &connected {
+            Err(error) if super::errors::is_refused_login(error) => {
+                refused.insert(self.endpoint.clone())
+            }
+            _ => refused.remove(&self.endpoint),
+        };
         connected
     }
 

@@ -124,6 +124,11 @@ pub(super) fn is_tls_unavailable(error: &MyError) -> bool {
         && matches!(dial::root_cause(error).kind(), InvalidData | UnexpectedEof)
 }
 
+/// True if the server has refused a login in plain text, and TLS would not help.
+pub(super) fn is_refused_login(error: &MyError) -> bool {
+    matches!(error, MyError::Server(server) if !requires_tls(&server.message))
+}
+
 /// Maps the error of a connection attempt. Nothing was executed.
 pub(super) fn connect_error(error: MyError, target: &Target) -> Error {
     let endpoint = &target.endpoint;

@@ -429,7 +429,7 @@ fn wants_tls(mode: Option<&str>) -> Option<bool> {
 }
 
 /// True for a name that needs no quotes.
-fn is_bare_identifier(name: &str) -> bool {
+pub(super) fn is_bare_identifier(name: &str) -> bool {
     let is_valid = |byte: u8| byte.is_ascii_lowercase() || byte == b'_' || byte.is_ascii_digit();
     (1..=63).contains(&name.len())
         && name.bytes().all(is_valid)

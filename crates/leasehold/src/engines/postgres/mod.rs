@@ -201,12 +201,12 @@ impl RecordStore for Postgres {
             .collect()
     }
 
-    fn split_error(&self) -> Option<Error> {
-        location::split_error(&self.batcher.database)
+    fn has_other_places(&self) -> bool {
+        !location::other_schemas(&self.batcher.database).is_empty()
     }
 
-    async fn load_elsewhere(&self, name: &ResourceName) -> Result<Stored, Error> {
-        location::load_from_other_schema(self, name).await
+    async fn load_elsewhere(&self, name: &ResourceName) -> Result<Vec<(Stored, Error)>, Error> {
+        location::load_from_other_schemas(self, name).await
     }
 
     fn notifies(&self) -> bool {

@@ -10,15 +10,20 @@ use std::env;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
+const FILE: &str = "leasehold/locks.db";
+
 /// Returns this process's own default path, and then that of processes without `XDG_STATE_HOME`.
 fn default_paths() -> Vec<PathBuf> {
     let own = user_paths::state_dir(|name| env::var_os(name));
     let plain =
         user_paths::state_dir(|name| env::var_os(name).filter(|_| name != "XDG_STATE_HOME"));
 
+    // A process under `sudo` may have another user's home, whose locks must stay readable for them.
+    let plain = plain.filter(|state| !files::belongs_to_other_user(state));
+
     let directories = own.into_iter().chain(plain);
     let mut paths: Vec<PathBuf> = directories
-        .map(|state| state.join("leasehold").join("locks.db"))
+        .map(|state| state.join(PathBuf::from_iter(FILE.split('/'))))
         .collect();
     paths.dedup();
     paths
@@ -83,8 +88,10 @@ pub(super) fn open_linked<T>(
     Ok(opened)
 }
 
+/// A link that a user has made to another file is left for `open` to report.
 fn is_dangling(path: &Path) -> bool {
-    path.is_symlink() && matches!(path.try_exists(), Ok(false))
+    let is_ours = fs::read_link(path).is_ok_and(|target| target.ends_with(FILE));
+    is_ours && matches!(path.try_exists(), Ok(false))
 }
 
 fn lock_directory_of(path: &Path) -> Option<File> {
@@ -97,11 +104,11 @@ fn lock_directory_of(path: &Path) -> Option<File> {
 }
 
 fn link_missing(paths: &[PathBuf]) {
-    let in_use = paths.iter().find_map(|path| files::canonical(path).ok());
+    let in_use = paths.iter().find(|path| path.exists());
     let missing = paths.iter().find(|path| !path.exists());
 
     if let (Some(in_use), Some(missing)) = (in_use, missing) {
         let _ = missing.parent().map(create_private_dirs);
-        let _ = files::create_link(&in_use, missing);
+        let _ = files::create_link(in_use, missing);
     }
 }

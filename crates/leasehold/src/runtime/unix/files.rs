@@ -94,6 +94,12 @@ pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
     fs::canonicalize(path)
 }
 
+/// True if another user owns the path, or the nearest directory above it that exists.
+pub(crate) fn belongs_to_other_user(path: &Path) -> bool {
+    let nearest = path.ancestors().find_map(|path| fs::metadata(path).ok());
+    nearest.is_some_and(|metadata| metadata.uid() != geteuid().as_raw())
+}
+
 pub(crate) fn create_link(target: &Path, link: &Path) -> io::Result<()> {
     std::os::unix::fs::symlink(target, link)
 }

@@ -61,6 +61,10 @@ pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
     Ok(plain.map_or_else(|| verbatim.clone(), PathBuf::from))
 }
 
+pub(crate) fn belongs_to_other_user(_: &Path) -> bool {
+    false
+}
+
 pub(crate) fn create_link(target: &Path, link: &Path) -> io::Result<()> {
     std::os::windows::fs::symlink_file(target, link)
 }

@@ -87,8 +87,9 @@ impl LowTokens {
     }
 }
 
+/// Permanent, since a waiter that repeated its claim would keep the lock from all others.
 fn fallen_tokens_error(grant: Grant, seen: u64) -> Error {
-    Error::unavailable(format!(
+    Error::config(format!(
         "tokens have fallen from {seen} to {}, as after a restore, so fences would reject this holder: raise the store's counter, for which a database needs a correct clock; or reset the fences, and restart this process",
         grant.token.counter()
     ))
