@@ -102,6 +102,8 @@ pub enum Contender {
     PolledTable,
     /// Tries each member of a pool without waiting, and sleeps.
     PolledMembers,
+    /// Our own semaphore, with as many permits as the pool has members.
+    Semaphore,
     AdvisoryLock,
     GetLock,
     LockService,
@@ -137,6 +139,7 @@ pub fn on_page() -> Vec<Comparison> {
         replicated("one-caller", 1, Duration::ZERO, None),
         pool(Store::Redis),
         pool(Store::Postgres),
+        crowded_pool(),
     ]);
     all
 }
@@ -156,6 +159,20 @@ fn pool(store: Store) -> Comparison {
     Comparison {
         hold: Duration::from_millis(200),
         ..Comparison::new(&name, store, &[Contender::PolledMembers], &[case])
+    }
+}
+
+fn crowded_pool() -> Comparison {
+    let case = Case {
+        kind: LockKind::Pool(2),
+        duration: Duration::from_secs(10),
+        target: Some(Target::HoldRatio(0.8)),
+        ..Case::one_lock(4, 100)
+    };
+    let peers = [Contender::Semaphore];
+    Comparison {
+        hold: Duration::from_millis(20),
+        ..Comparison::new("crowded-pool/Redis", Store::Redis, &peers, &[case])
     }
 }
 
@@ -431,6 +448,7 @@ impl Contender {
             Contender::LuaQueue => "Lua queue",
             Contender::PolledTable => "polled table",
             Contender::PolledMembers => "loop",
+            Contender::Semaphore => "its semaphore",
             Contender::AdvisoryLock => "advisory lock",
             Contender::GetLock => "GET_LOCK",
             Contender::LockService => "lock service",

@@ -71,6 +71,14 @@ async fn connect(
             })
             .await
         }
+        Contender::Semaphore => {
+            let client = Client::connect(url).await?;
+            each(names, async |name| {
+                let permits = pool_size(name)?.try_into()?;
+                Ok(ours::Ours::new(client.semaphore(name, permits)?))
+            })
+            .await
+        }
         Contender::Leasehold => {
             let client = Client::connect(url).await?;
             each(names, async |name| {

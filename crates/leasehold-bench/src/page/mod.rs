@@ -68,6 +68,7 @@ fn render(template: &str, all: &[Measurement]) -> String {
         ("{timeouts}", timeout_table(&named(all, "timeouts/"))),
         ("{shared}", shared_table(&named(all, "shared/"))),
         ("{pools}", pool_table(&named(all, "pools/"))),
+        ("{crowded_pool}", shared_table(&named(all, "crowded-pool/"))),
         ("{replicated}", shared_table(&named(all, "replicated/"))),
         ("{clients}", client_table(&named(all, "clients/"))),
         ("{drop_in}", client_table(&named(all, "drop-in/"))),
@@ -435,7 +436,7 @@ mod tests {
         let page = render(&render_traffic(TEMPLATE, &[]), &all);
 
         assert!(page.contains("which is 2.0 (0.50–3.0) times"), "{page}");
-        assert_eq!(page.matches("2.0 (0.50–3.0)").count(), 60);
+        assert_eq!(page.matches("2.0 (0.50–3.0)").count(), 61);
         assert!(!page.contains('{'), "{page}");
     }
 
