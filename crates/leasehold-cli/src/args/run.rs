@@ -111,7 +111,7 @@ Examples:
   leasehold run thumbnails --permits 1/5 -- ./resize.sh
       at most five at a time
   leasehold run gpu --any 0..3 -- sh -c 'CUDA_VISIBLE_DEVICES=$LEASEHOLD_MEMBER ./train'
-      on whichever of four GPUs is free
+      on whichever of four GPUs is free; add --count 2 for two of them
   lock=$(leasehold acquire build --ttl 10m); eval \"$lock\"
   leasehold run build --claim $claim -- make test
   leasehold release build --claim $claim
