@@ -210,6 +210,18 @@ impl DetachedHold {
         self.send_release(ReleaseMode::Revoke).await
     }
 
+    /// Like [`DetachedHold::revoke`], but the next grant does not wait for the holder.
+    ///
+    /// # Errors
+    /// Same as [`DetachedHold::release`].
+    ///
+    /// # Cancel safety
+    /// The store may still execute the revocation.
+    #[doc(hidden)]
+    pub async fn revoke_now(&self) -> Result<Released, Error> {
+        self.send_release(ReleaseMode::RevokeNow).await
+    }
+
     /// Returns why requests for this lock are timing out, if the cause is known.
     #[doc(hidden)]
     pub fn stall_reason(&self) -> Option<Error> {

@@ -10,6 +10,8 @@ use leasehold_core::{ClaimId, ResourceName};
 
 const PREFIX: &str = ResourceName::NOTICE;
 
+const TIMEOUT_SUFFIX: &str = ":timeout";
+
 /// A fact about a claim, from [`Client::publish_notice`](crate::Client::publish_notice). Its
 /// *publisher* is the client that made that call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -19,6 +21,10 @@ pub enum Notice {
     Revoked(ClaimId),
     /// The holder crashed or hung, and another process released this hold for it.
     Abandoned(ClaimId),
+    /// The command of this hold reached its maximum runtime.
+    TimedOut(ClaimId),
+    /// A signal terminated the holder before its command had finished, and it released this hold.
+    Terminated(ClaimId),
     /// The holder lost this hold, or released it because its lease was about to expire.
     Lost(ClaimId),
     /// The publisher is nested in the command of the `leasehold run` that has this claim. That run
@@ -49,6 +55,11 @@ impl Notice {
         let (kind, claim) = match self {
             Notice::Revoked(claim) => ("revoked", claim),
             Notice::Abandoned(claim) => ("abandoned", claim),
+            // An older monitor ignores the suffix, and still counts the hold as lost.
+            Notice::TimedOut(claim) => {
+                return Notice::Abandoned(claim).lock_name(nonce) + TIMEOUT_SUFFIX;
+            }
+            Notice::Terminated(claim) => ("terminated", claim),
             Notice::Lost(claim) => ("lost", claim),
             Notice::Inside(claim) => ("inside", claim),
             Notice::Blocked => return format!("{PREFIX}blocked:{nonce:x}"),
@@ -67,7 +78,9 @@ impl Notice {
         let claim = parts.next()?.parse().ok()?;
         match kind {
             "revoked" => Some(Notice::Revoked(claim)),
+            "abandoned" if name.ends_with(TIMEOUT_SUFFIX) => Some(Notice::TimedOut(claim)),
             "abandoned" => Some(Notice::Abandoned(claim)),
+            "terminated" => Some(Notice::Terminated(claim)),
             "lost" => Some(Notice::Lost(claim)),
             "inside" => Some(Notice::Inside(claim)),
             _ => None,
@@ -104,9 +117,11 @@ mod tests {
     #[test]
     fn snapshot_separates_notices_and_skips_unknown_ones() {
         let claim = ClaimId::new(1, 2);
-        let kinds: [fn(ClaimId) -> Notice; 5] = [
+        let kinds: [fn(ClaimId) -> Notice; 7] = [
             Notice::Revoked,
             Notice::Abandoned,
+            Notice::TimedOut,
+            Notice::Terminated,
             Notice::Lost,
             Notice::Inside,
             |_| Notice::Blocked,
