@@ -5,6 +5,7 @@ use leasehold::ClaimInfo;
 use wildmatch::WildMatch;
 
 /// A glob as in `list` if it has `*` or `?`, otherwise a substring of the name or of a holder.
+/// Both ignore case, and which separator stands between two words.
 pub struct Filter {
     pattern: Option<WildMatch>,
     text: String,
@@ -13,9 +14,10 @@ pub struct Filter {
 impl Filter {
     /// Parses the text that a user typed.
     pub fn new(filter: &str) -> Filter {
+        let text = normalize(filter.trim());
         Filter {
-            pattern: filter.contains(['*', '?']).then(|| WildMatch::new(filter)),
-            text: filter.to_lowercase(),
+            pattern: filter.contains(['*', '?']).then(|| WildMatch::new(&text)),
+            text,
         }
     }
 
@@ -26,14 +28,19 @@ impl Filter {
         mut holders: impl Iterator<Item = &'a ClaimInfo>,
     ) -> bool {
         if let Some(pattern) = &self.pattern {
-            return pattern.matches(name);
+            return pattern.matches(&normalize(name));
         }
 
-        let contains = |text: &str| text.to_lowercase().contains(&self.text);
+        let contains = |text: &str| normalize(text).contains(&self.text);
         self.text.is_empty()
             || contains(name)
             || holders.any(|holder| contains(&view::client_text(holder)))
     }
+}
+
+fn normalize(text: &str) -> String {
+    let is_separator = |c: char| c.is_whitespace() || "-_:./".contains(c);
+    text.to_lowercase().replace(is_separator, " ")
 }
 
 #[cfg(test)]
@@ -42,6 +49,14 @@ mod tests {
 
     fn matches(pattern: &str, name: &str) -> bool {
         Filter::new(pattern).matches(name, std::iter::empty())
+    }
+
+    #[test]
+    fn case_separators_and_outer_spaces_are_ignored() {
+        for filter in ["nightly report", " report ", "Nightly*", "NIGHTLY_r*"] {
+            assert!(matches(filter, "nightly-Report"), "{filter}");
+        }
+        assert!(!matches("order:19", "order:119"));
     }
 
     #[test]
@@ -59,13 +74,7 @@ mod tests {
             assert!(matches(pattern, name), "{pattern} {name}");
         }
 
-        for (pattern, name) in [
-            ("a?", "abc"),
-            ("?", ""),
-            ("a*b", "abc"),
-            ("*a*b*", "ba"),
-            ("a*", "A"),
-        ] {
+        for (pattern, name) in [("a?", "abc"), ("?", ""), ("a*b", "abc"), ("*a*b*", "ba")] {
             assert!(!matches(pattern, name), "{pattern} {name}");
         }
     }
