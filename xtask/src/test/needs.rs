@@ -54,7 +54,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         "entrypoint" => &[&[UserNamespaces, Python]],
         "agent_orphans" | "time_namespaces" => &[&[UserNamespaces]],
         "redis" => &[&[Redis, Lua]],
-        "page" => &[&[Redis, Chromium, Nginx]],
+        "page" => &[&[Redis, Postgres, Chromium, Nginx]],
 
         "postgres" | "postgres_standby" => &[&[Postgres, Pgbouncer]],
         "libpq_tls" => &[&[Postgres, Openssl]],

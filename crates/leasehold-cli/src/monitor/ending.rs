@@ -35,7 +35,7 @@ pub enum ClaimEnd {
     Gone,
 }
 
-/// Why a hold was lost, or why its ending is unknown.
+/// Why a hold was lost or released early, or why its ending is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EndCause {
@@ -47,6 +47,10 @@ pub enum EndCause {
     DataLoss,
     /// Its holder crashed, was killed or hung.
     Crashed,
+    /// Its command reached `--max-runtime`.
+    TimedOut,
+    /// A signal terminated its holder, which released it.
+    Terminated,
     /// Its holder reported the loss.
     Reported,
 }
@@ -100,6 +104,10 @@ impl Ending {
         match notice {
             Notice::Revoked(claim) => Some((claim, ClaimEnd::Revoked.into())),
             Notice::Abandoned(claim) => Some((claim, ClaimEnd::Lost.due_to(EndCause::Crashed))),
+            Notice::TimedOut(claim) => Some((claim, ClaimEnd::Lost.due_to(EndCause::TimedOut))),
+            Notice::Terminated(claim) => {
+                Some((claim, ClaimEnd::Released.due_to(EndCause::Terminated)))
+            }
             Notice::Lost(claim) => Some((claim, ClaimEnd::Lost.due_to(EndCause::Reported))),
             _ => None,
         }
@@ -109,9 +117,11 @@ impl Ending {
     pub(super) fn determine(hold: &TrackedClaim, window: PollWindow) -> Ending {
         let inferred = Ending::infer(hold, window);
         // `hold.ending` is already known from a notice or from the hold's state, and usually wins.
-        // But a holder's own report of a loss does not say why, so an inferred loss replaces it.
+        // But a holder's own report of a loss does not say why, and the release of a terminated
+        // holder may have failed, so an inferred loss replaces these.
         let is_more_specific = |known: &Ending| {
-            known.cause != Some(EndCause::Reported) || inferred.end != ClaimEnd::Lost
+            !matches!(known.cause, Some(EndCause::Reported | EndCause::Terminated))
+                || inferred.end != ClaimEnd::Lost
         };
         hold.ending.filter(is_more_specific).unwrap_or(inferred)
     }

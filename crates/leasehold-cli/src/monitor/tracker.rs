@@ -177,6 +177,15 @@ impl Tracker {
         self.locks.iter().filter(|(_, state)| state.is_shown())
     }
 
+    /// Returns the locks whose holds clients have reported, even if no poll has seen them.
+    pub fn reported_locks(&self) -> impl Iterator<Item = &ResourceName> {
+        let reported = self
+            .locks
+            .iter()
+            .filter(|(_, lock)| lock.reported.holds > 0);
+        reported.map(|(resource, _)| resource)
+    }
+
     /// Returns how many locks are held or in cooldown, and how many claims wait.
     pub fn totals(&self) -> (usize, usize) {
         let held = self

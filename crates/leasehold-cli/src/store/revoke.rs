@@ -3,7 +3,7 @@
 use super::notices;
 use futures_util::future::join;
 use leasehold::internal::Notice;
-use leasehold::{ClaimState, Client, Error};
+use leasehold::{ClaimId, ClaimInfo, ClaimState, Client, Error, Released};
 
 /// The result of revoking a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,6 +14,17 @@ pub struct RevokeOutcome {
     pub is_foreign: bool,
     /// True if the lock was only in a `--min-hold` cooldown.
     pub was_in_cooldown: bool,
+}
+
+/// The result of revoking some holders of a lock.
+#[derive(Clone, Debug)]
+pub struct Revocation {
+    /// The summary.
+    pub outcome: RevokeOutcome,
+    /// The revoked holders, as they were before.
+    pub revoked: Vec<ClaimInfo>,
+    /// How many holders were not selected, and keep the lock.
+    pub kept: usize,
 }
 
 /// Explains why another program's key is not revoked.
@@ -60,12 +71,78 @@ pub async fn revoke_holds(client: &Client, name: &str, immediately: bool) -> Res
     let holders = before.map(|lock| lock.holders).unwrap_or_default();
     let holds = holds?;
 
-    let active = holders
-        .iter()
-        .filter(|holder| holds > 0 && holder.state != ClaimState::Cooldown);
+    if holds > 0 {
+        post_notices(client, &holders).await;
+    }
+    Ok(holds)
+}
+
+/// Like [`revoke`], but only for the claims that `is_selected` accepts. Each request names its
+/// claim, so it cannot affect a client that acquires the lock in the meantime.
+///
+/// # Errors
+/// Errors of [`Client::revoke`].
+pub async fn revoke_selected(
+    client: &Client,
+    name: &str,
+    immediately: bool,
+    is_selected: impl Fn(ClaimId) -> bool,
+) -> Result<Revocation, Error> {
+    let holders = client.inspect(name).await?.holders;
+    let has_foreign = holders.iter().any(|holder| holder.foreign.is_some());
+
+    let mut revoked = Vec::new();
+    let mut kept = 0;
+    let mut was_in_cooldown = false;
+    for holder in holders {
+        let Some(claim) = holder.claim.filter(|claim| is_selected(*claim)) else {
+            kept += 1;
+            continue;
+        };
+
+        let hold = client.detached_hold(name, claim)?;
+        let released = if immediately {
+            hold.revoke_now().await?
+        } else {
+            hold.revoke().await?
+        };
+        if released != Released::Released {
+            continue;
+        }
+
+        // As in `Client::reopen`, a cooldown that outlasts a revocation is one of `--min-hold`,
+        // and has no holder that could release it.
+        if !immediately
+            && is_cooldown(&holder)
+            && hold.inspect().await?.as_ref().is_some_and(is_cooldown)
+        {
+            hold.revoke_now().await?;
+            was_in_cooldown = true;
+        }
+        revoked.push(holder);
+    }
+
+    post_notices(client, &revoked).await;
+    let outcome = RevokeOutcome {
+        holds: revoked.len(),
+        is_foreign: has_foreign && revoked.is_empty(),
+        was_in_cooldown,
+    };
+    Ok(Revocation {
+        outcome,
+        revoked,
+        kept,
+    })
+}
+
+async fn post_notices(client: &Client, revoked: &[ClaimInfo]) {
+    let active = revoked.iter().filter(|holder| !is_cooldown(holder));
     let claims = active.filter_map(|holder| holder.claim);
     notices::post(client, claims.map(Notice::Revoked).collect()).await;
-    Ok(holds)
+}
+
+fn is_cooldown(holder: &ClaimInfo) -> bool {
+    holder.state == ClaimState::Cooldown
 }
 
 /// Describes the result, unless the key is foreign. Scripts parse these words: do not change them.

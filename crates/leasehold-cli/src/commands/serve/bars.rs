@@ -86,6 +86,14 @@ impl ClaimBar {
         bar
     }
 
+    /// Returns how an ended claim ended.
+    pub fn ending(&self) -> Ending {
+        Ending {
+            end: self.end.unwrap_or(ClaimEnd::Unknown),
+            cause: self.cause,
+        }
+    }
+
     /// Records how the claim ended.
     pub fn set_ending(&mut self, Ending { end, cause }: Ending) {
         self.end = Some(end);
@@ -100,6 +108,11 @@ impl ClaimBar {
     /// Returns true for a hold that was lost or revoked.
     pub fn is_loss(&self) -> bool {
         self.end.is_some_and(ClaimEnd::is_loss)
+    }
+
+    /// Returns true if the store listed the hold as revoked.
+    pub fn is_revoked(&self) -> bool {
+        self.state == ClaimState::Revoked
     }
 
     /// Describes the process that made the claim.

@@ -96,7 +96,8 @@ impl History {
                 };
                 visited.push(bar.claim.clone());
 
-                if !bar.is_loss() {
+                let is_known = (bar.end, bar.cause) == (Some(ending.end), ending.cause);
+                if !bar.is_loss() && !is_known {
                     bar.set_ending(ending);
                     amended.push((name.clone(), bar.clone()));
                 }

@@ -1,14 +1,14 @@
 //! The incidents of the last hours, by kind and lock, each with its start and its end.
 //!
-//! Each poll of `leasehold serve` yields *observations*, such as a long queue. Those of one kind
-//! and lock merge into an *incident*, which lasts while polls show it. The dashboard's list of
-//! events shows similar incidents as one group.
+//! Each poll of `leasehold serve` yields *observations*, such as a long queue. Those of one kind,
+//! lock and cause merge into an *incident*, which lasts while polls show it, and counts its prompt
+//! recurrences. The dashboard's list of events shows similar incidents as one group.
 
 use super::history::MAX_AGE;
 use super::order::sorted_by;
 use crate::output::view::millis;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How many incidents of one kind are kept. Further ones are only counted, in `Incident::more`.
@@ -34,7 +34,7 @@ pub enum IncidentKind {
     ReplicaStall,
     /// A hold ended without a release.
     Lost,
-    /// A holder crashed, was killed or hung.
+    /// A holder crashed, was killed, hung or reached `--max-runtime`.
     Crashed,
     /// An operator force-released a lock.
     Revoked,
@@ -48,13 +48,15 @@ pub enum IncidentKind {
     ManyWait,
     /// A hold ended during a store failure, and may have been lost.
     Unknown,
+    /// A signal terminated a `leasehold run`, which released its locks.
+    Terminated,
 }
 
 impl IncidentKind {
     /// Returns true for the ending of a hold, which has no duration.
     pub fn is_instant(self) -> bool {
         use IncidentKind::*;
-        matches!(self, Lost | Crashed | Revoked | Unknown)
+        matches!(self, Lost | Crashed | Revoked | Unknown | Terminated)
     }
 }
 
@@ -78,7 +80,7 @@ pub struct Incident {
     pub kind: IncidentKind,
     /// The lock; empty for the store.
     pub name: String,
-    /// When it first began.
+    /// When the first hold ended or, for a problem that lasts, when its latest occurrence began.
     pub from: u64,
     /// When it was last seen.
     pub to: u64,
@@ -98,27 +100,33 @@ pub struct Incident {
 pub struct IncidentGroup<'t> {
     /// When the earliest began.
     from: u64,
-    /// The number of ended holds, or of affected locks.
+    /// The number of affected locks.
     count: u32,
     /// The latest incidents, at most [`MAX_LISTED`]. The dashboard's scripts call them *troubles*.
     troubles: Vec<&'t Incident>,
     /// The end of the incident that was added last, from which the gap to the next is measured.
     #[serde(skip)]
     earliest_end: u64,
+    /// The locks that `count` includes.
+    #[serde(skip)]
+    names: BTreeSet<&'t str>,
 }
 
 /// The incidents of the last hours.
 #[derive(Debug, Default)]
 pub struct Incidents {
-    entries: BTreeMap<(IncidentKind, String), Incident>,
+    entries: BTreeMap<IncidentKey, Incident>,
 }
+
+/// The kind, the lock, the start and the subject of an incident.
+type IncidentKey = (IncidentKind, String, u64, String);
 
 impl Incidents {
     /// Restores the incidents of a history file.
     pub fn from_saved(saved: Vec<Incident>) -> Incidents {
         let mut incidents = Incidents::default();
         for item in saved {
-            let key = map_key(item.kind, &item.name, item.from);
+            let key = item.key();
             incidents.entries.insert(
                 key,
                 Incident {
@@ -164,36 +172,38 @@ impl Incidents {
 
         let at = millis(if kind.is_instant() { since } else { now });
         let from = millis(since);
-        let entry = self
-            .entries
-            .entry(map_key(kind, &name, from))
-            .or_insert_with(|| Incident {
-                kind,
-                name,
-                from,
-                to: at,
-                times: 0,
-                is_now: false,
-                text: String::new(),
-                more: 0,
-            });
+        let mut incident = Incident {
+            kind,
+            name,
+            from,
+            to: at,
+            times: 1,
+            is_now: !kind.is_instant(),
+            text,
+            more: 0,
+        };
 
-        // After a long gap, the entry starts again as a new incident.
-        if !entry.is_now && at.saturating_sub(entry.to) > millis(MAX_GAP) {
-            entry.from = from;
-            entry.times = 0;
-            entry.more = 0;
+        if let Some(earlier) = self.remove_predecessor(&incident) {
+            incident.continue_from(&earlier);
         }
+        self.entries.insert(incident.key(), incident);
+    }
 
-        entry.times += u32::from(!entry.is_now);
-        entry.to = at;
-        entry.text = text;
-        entry.is_now = !kind.is_instant();
-        if entry.is_now {
-            // Each poll shows the evicted ongoing incidents again, and `evict_excess` then counts
-            // them again. Without this reset, they would be counted once per poll.
-            entry.more = 0;
-        }
+    /// Removes and returns the incident that `next` continues or repeats.
+    fn remove_predecessor(&mut self, next: &Incident) -> Option<Incident> {
+        let is_predecessor = |item: &&Incident| match next.kind {
+            // Each outage is a separate incident, with its own duration.
+            IncidentKind::StoreDown => item.from == next.from,
+            _ => {
+                item.subject() == next.subject()
+                    && (item.is_now || item.to + millis(MAX_GAP) >= next.to)
+            }
+        };
+
+        let bound = |from| (next.kind, next.name.clone(), from, String::new());
+        let same_lock = self.entries.range(bound(0)..bound(u64::MAX));
+        let key = same_lock.map(|(_, item)| item).rfind(is_predecessor)?.key();
+        self.entries.remove(&key)
     }
 
     /// Returns all incidents: the ongoing ones first, then the latest first.
@@ -210,7 +220,7 @@ impl Incidents {
         // `StoreDown` is the only kind that sorts before `Deadlock`.
         let outages = self
             .entries
-            .range(..(IncidentKind::Deadlock, String::new()))
+            .range(..(IncidentKind::Deadlock, String::new(), 0, String::new()))
             .rev();
         outages
             .filter(|(_, item)| !item.is_now)
@@ -236,15 +246,15 @@ impl Incidents {
                 continue;
             }
 
-            excess.push(map_key(item.kind, &item.name, item.from));
-            if item.is_now == last.is_now && item.to + millis(MAX_GROUP_GAP) > last.to {
-                *omitted += item.count();
+            excess.push(item.key());
+            if item.is_similar(last) && item.to + millis(MAX_GROUP_GAP) > last.to {
+                *omitted += 1 + item.more;
             }
         }
 
         let counts: Vec<_> = kinds
             .into_values()
-            .map(|(_, last, omitted)| (map_key(last.kind, &last.name, last.from), omitted))
+            .map(|(_, last, omitted)| (last.key(), omitted))
             .collect();
         for (key, omitted) in counts {
             self.entries
@@ -256,20 +266,20 @@ impl Incidents {
     }
 }
 
-/// Returns the key of an incident: its kind and its lock. An outage has its start in place of a
-/// lock, so that each outage is a separate incident with its own duration.
-fn map_key(kind: IncidentKind, name: &str, from: u64) -> (IncidentKind, String) {
-    (
-        kind,
-        if kind == IncidentKind::StoreDown {
-            from.to_string()
-        } else {
-            name.into()
-        },
-    )
-}
-
 impl Incident {
+    fn key(&self) -> IncidentKey {
+        let subject = self.subject().unwrap_or_default();
+        (self.kind, self.name.clone(), self.from, subject.into())
+    }
+
+    /// Returns what tells incidents of one kind and lock apart: the cause, or a deadlock's cycle.
+    fn subject(&self) -> Option<&str> {
+        if self.kind == IncidentKind::Deadlock {
+            return Some(&self.text);
+        }
+        self.cause()
+    }
+
     /// Returns why a hold ended: the part of the message before the holder.
     fn cause(&self) -> Option<&str> {
         if !self.kind.is_instant() {
@@ -278,14 +288,27 @@ impl Incident {
         self.text.split_once(';').map(|(cause, _)| cause)
     }
 
-    /// Returns how many ended holds or affected locks this incident stands for.
-    fn count(&self) -> u32 {
-        self.more
-            + if self.kind.is_instant() {
-                self.times
-            } else {
-                1
-            }
+    fn is_similar(&self, other: &Incident) -> bool {
+        (self.kind, self.is_now, self.cause()) == (other.kind, other.is_now, other.cause())
+    }
+
+    /// Takes over the start and the counts of the incident that this one continues or repeats.
+    fn continue_from(&mut self, earlier: &Incident) {
+        if self.kind.is_instant() {
+            self.from = self.from.min(earlier.from);
+            self.to = self.to.max(earlier.to);
+            self.times += earlier.times;
+            self.more = earlier.more;
+            return;
+        }
+
+        // `more` stays zero: each poll shows the evicted ongoing incidents again, and
+        // `evict_excess` then counts them again.
+        let has_recurred = !earlier.is_now && self.from > earlier.to;
+        self.times = earlier.times + u32::from(has_recurred);
+        if !has_recurred {
+            self.from = earlier.from;
+        }
     }
 }
 
@@ -294,15 +317,14 @@ pub fn group_similar<'t>(incidents: &[&'t Incident]) -> Vec<IncidentGroup<'t>> {
     let mut groups: Vec<IncidentGroup> = Vec::new();
     for &item in incidents {
         let is_similar = |group: &&mut IncidentGroup| {
-            let first = group.troubles[0];
-            (first.kind, first.is_now, first.cause()) == (item.kind, item.is_now, item.cause())
+            item.is_similar(group.troubles[0])
                 && item.kind != IncidentKind::StoreDown
                 && item.to + millis(MAX_GROUP_GAP) > group.earliest_end
         };
 
         match groups.iter_mut().rev().find(is_similar) {
             Some(group) => {
-                group.count += item.count();
+                group.count += u32::from(group.names.insert(&item.name)) + item.more;
                 group.from = group.from.min(item.from);
                 group.earliest_end = item.to;
                 group
@@ -311,7 +333,8 @@ pub fn group_similar<'t>(incidents: &[&'t Incident]) -> Vec<IncidentGroup<'t>> {
             }
             None => groups.push(IncidentGroup {
                 from: item.from,
-                count: item.count(),
+                count: 1 + item.more,
+                names: BTreeSet::from([item.name.as_str()]),
                 troubles: vec![item],
                 earliest_end: item.to,
             }),
@@ -357,13 +380,80 @@ mod tests {
         incidents.update(secs(103), Vec::new());
         assert_eq!(summary(&incidents), [(90_000, 102_000, 1, false)]);
         incidents.update(secs(200), vec![observed(IncidentKind::ManyWait, "a", 199)]);
-        assert_eq!(summary(&incidents), [(90_000, 200_000, 2, true)]);
+        assert_eq!(summary(&incidents), [(199_000, 200_000, 2, true)]);
         incidents.update(secs(201), Vec::new());
         incidents.update(
             secs(2000),
             vec![observed(IncidentKind::ManyWait, "a", 1999)],
         );
-        assert_eq!(summary(&incidents), [(1_999_000, 2_000_000, 1, true)]);
+        assert_eq!(
+            summary(&incidents),
+            [
+                (1_999_000, 2_000_000, 1, true),
+                (199_000, 200_000, 2, false)
+            ]
+        );
+    }
+
+    #[test]
+    fn loss_keeps_earlier_ones_of_another_time_or_cause() {
+        let mut incidents = Incidents::default();
+        for (at, cause) in [
+            (100, "expired"),
+            (800, "expired"),
+            (810, "flushed"),
+            (820, "expired"),
+        ] {
+            let text = format!("{cause}; holder: {at}");
+            incidents.record(
+                secs(at),
+                Observation {
+                    text,
+                    ..observed(IncidentKind::Lost, "a", at)
+                },
+            );
+        }
+
+        let restored = Incidents::from_saved(incidents.sorted().into_iter().cloned().collect());
+
+        let all = restored.sorted();
+        let found = Vec::from_iter(
+            all.iter()
+                .map(|item| (item.from, item.times, item.text.as_str())),
+        );
+        assert_eq!(
+            found,
+            [
+                (800_000, 2, "expired; holder: 820"),
+                (810_000, 1, "flushed; holder: 810"),
+                (100_000, 1, "expired; holder: 100"),
+            ]
+        );
+    }
+
+    #[test]
+    fn deadlock_starts_anew_only_after_it_was_resolved() {
+        let deadlock = |since| {
+            vec![Observation {
+                text: "a → b → a".into(),
+                ..observed(IncidentKind::Deadlock, "a", since)
+            }]
+        };
+        let after_restart = |since| {
+            let mut before = Incidents::default();
+            before.update(secs(100), deadlock(90));
+            let mut incidents = Incidents::from_saved(vec![before.sorted()[0].clone()]);
+            incidents.update(secs(200), deadlock(since));
+            Vec::from_iter(
+                incidents
+                    .sorted()
+                    .iter()
+                    .map(|item| (item.from, item.times)),
+            )
+        };
+
+        assert_eq!(after_restart(90), [(90_000, 1)]);
+        assert_eq!(after_restart(190), [(190_000, 2)]);
     }
 
     #[test]

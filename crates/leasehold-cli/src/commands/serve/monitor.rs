@@ -4,9 +4,9 @@ use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
 use crate::store::Store;
 use crate::store::client::disconnect;
-use crate::store::revoke::{RevokeOutcome, revoke};
+use crate::store::revoke::{Revocation, revoke_selected};
 use leasehold::observers::Metrics;
-use leasehold::{Client, Error, ErrorKind, Inspection};
+use leasehold::{ClaimId, Client, Error, ErrorKind, Inspection};
 use metrics::{Counter, Recorder, counter, describe_counter, with_local_recorder};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -114,17 +114,22 @@ impl StoreMonitor {
         }
     }
 
-    /// Force-releases a lock.
+    /// Force-releases a lock from the claims that `is_selected` accepts.
     ///
     /// # Errors
     /// The error message, if the store is unreachable or rejects the request.
-    pub async fn revoke(&self, name: &str, now: bool) -> Result<RevokeOutcome, String> {
+    pub async fn revoke(
+        &self,
+        name: &str,
+        now: bool,
+        is_selected: impl Fn(ClaimId) -> bool,
+    ) -> Result<Revocation, String> {
         self.client()?;
 
         // The shared client is read-only, so this needs another one.
         let revoking = async {
             let client = self.store.connect(None).await?;
-            let revoked = revoke(&client, name, now).await;
+            let revoked = revoke_selected(&client, name, now, is_selected).await;
             disconnect(client).await;
             revoked
         };

@@ -75,7 +75,7 @@ pub struct Records {
     pub samples: Samples,
     /// The likely deadlocks in the last poll.
     pub deadlocks: Vec<Vec<DeadlockStep>>,
-    /// The number of holds per ending other than a release, since startup.
+    /// The number of holds per ending other than a plain release, since startup.
     pub endings: Vec<(Ending, u64)>,
     /// The time of the last successful poll, and the round trip to the store.
     pub last_poll: Option<(PollTime, Duration)>,
@@ -90,6 +90,8 @@ pub struct Records {
     /// The notices of the last poll. A notice stays in the store for many polls, and must correct
     /// the history only once.
     notices: HashSet<Notice>,
+    /// The claims that the store still lists, and whose revocation already has its incident.
+    revoked: HashSet<String>,
     /// [`SavedState::open_holds`], until the first successful poll.
     saved_holds: Vec<(String, ClaimBar)>,
     /// [`SavedState::outage`], until the first poll.
@@ -109,7 +111,9 @@ pub struct DeadlockStep {
 impl Records {
     /// Starts from the state in a history file. `interval` is the time between two polls.
     pub fn new(interval: Duration, saved: SavedState) -> Records {
+        let revoked = saved.open_holds.iter().filter(|(_, bar)| bar.is_revoked());
         Records {
+            revoked: revoked.filter_map(|(_, bar)| bar.claim.clone()).collect(),
             tracker: Tracker::new(interval),
             history: saved.history,
             incidents: saved.incidents,
@@ -139,6 +143,7 @@ impl Records {
         self.end_saved_holds(snapshot);
         self.add_ended(now, &ended);
         self.apply_late_notices(snapshot);
+        self.record_revocations(now);
 
         // The dashboard shows since when its history is complete. After a start or an outage, holds
         // until now may have been missed. Otherwise the history reaches back `MAX_AGE` at most, a
@@ -294,10 +299,15 @@ impl Records {
                 .as_ref()
                 .and_then(|claim| endings.get(claim))
                 .copied();
-            bar.set_ending(ending.unwrap_or(ClaimEnd::Unknown.into()));
+            let fallback = if bar.is_revoked() {
+                ClaimEnd::Revoked
+            } else {
+                ClaimEnd::Unknown
+            };
+            bar.set_ending(ending.unwrap_or(fallback.into()));
             self.record_ending(now, name.clone(), &bar);
 
-            if ending.is_none() {
+            if ending.is_none() && !bar.is_revoked() {
                 let holder = bar.client_text();
                 let text = format!("ended while the dashboard was down; holder: {holder}");
                 let kind = IncidentKind::Unknown;
@@ -319,7 +329,7 @@ impl Records {
 
     fn add_ended(&mut self, now: Duration, ended: &[EndedClaim]) {
         for claim in ended.iter().filter(|claim| claim.role == ClaimRole::Holds) {
-            if claim.ending.end != ClaimEnd::Released {
+            if claim.ending != ClaimEnd::Released.into() {
                 self.record_ending(
                     now,
                     claim.resource.to_string(),
@@ -351,10 +361,39 @@ impl Records {
         }
     }
 
-    /// Corrects holds in the history that turn out to be losses, and counts them.
+    /// Records the incidents of newly revoked holds, which may stay in the store for a whole TTL.
+    fn record_revocations(&mut self, now: Duration) {
+        let known = std::mem::take(&mut self.revoked);
+        let mut found = Vec::new();
+        for (resource, lock) in self.tracker.locks() {
+            // A revoked hold may go on as a cooldown.
+            let holds = lock.holds.iter().filter(|hold| {
+                matches!(hold.info.state, ClaimState::Revoked | ClaimState::Cooldown)
+            });
+            for mut bar in holds.map(|hold| ClaimBar::new(ClaimRole::Holds, hold)) {
+                let claim = bar.claim.clone().unwrap_or_default();
+                if known.contains(&claim) {
+                    self.revoked.insert(claim);
+                } else if bar.is_revoked() {
+                    self.revoked.insert(claim);
+                    bar.to = Some(millis(now));
+                    bar.set_ending(ClaimEnd::Revoked.into());
+                    found.push((resource.to_string(), bar));
+                }
+            }
+        }
+
+        for (name, bar) in found {
+            self.record_incident(now, name, &bar);
+        }
+    }
+
+    /// Corrects the endings of holds in the history, and counts them.
     fn amend(&mut self, now: Duration, ending: &dyn Fn(&ClaimBar) -> Option<Ending>) {
         for (name, bar) in self.history.amend(ending) {
-            if let Ok(resource) = ResourceName::new(&name) {
+            if bar.is_loss()
+                && let Ok(resource) = ResourceName::new(&name)
+            {
                 self.tracker.count_loss(&resource);
             }
             self.record_ending(now, name, &bar);
@@ -363,18 +402,26 @@ impl Records {
 
     /// Counts a hold that was not certainly released, and records its incident.
     fn record_ending(&mut self, now: Duration, name: String, bar: &ClaimBar) {
-        let ending = Ending {
-            end: bar.end.unwrap_or(ClaimEnd::Unknown),
-            cause: bar.cause,
-        };
+        let ending = bar.ending();
         match self.endings.iter_mut().find(|(known, _)| *known == ending) {
             Some((_, count)) => *count += 1,
             None => self.endings.push((ending, 1)),
         }
 
+        let is_recorded = bar
+            .claim
+            .as_ref()
+            .is_some_and(|claim| self.revoked.contains(claim));
+        if !is_recorded {
+            self.record_incident(now, name, bar);
+        }
+    }
+
+    /// Adds the ending of a hold to the chart and to the incidents.
+    fn record_incident(&mut self, now: Duration, name: String, bar: &ClaimBar) {
         self.samples.current(now).lost += u64::from(bar.is_loss());
 
-        if let Some((kind, summary)) = incident_for(ending) {
+        if let Some((kind, summary)) = incident_for(bar.ending()) {
             let since = bar.to.map_or(now, Duration::from_millis);
             let text = format!("{summary}; holder: {}", bar.client_text());
             self.incidents.record(
@@ -499,11 +546,16 @@ fn notice_endings(notices: impl Iterator<Item = Notice>) -> HashMap<String, Endi
 /// Returns the incident kind and the message for an ending. An unknown ending on a healthy store is
 /// not an incident: leases shorter than the poll interval always end that way.
 fn incident_for(Ending { end, cause }: Ending) -> Option<(IncidentKind, &'static str)> {
-    use IncidentKind::{Crashed, Lost, Revoked, Unknown};
+    use IncidentKind::{Crashed, Lost, Revoked, Terminated, Unknown};
     Some(match (end, cause) {
         (ClaimEnd::Revoked, _) => (Revoked, "an operator force-released the lock"),
         (_, None) => return None,
         (_, Some(EndCause::Crashed)) => (Crashed, "the holder crashed, was killed or hung"),
+        (_, Some(EndCause::TimedOut)) => (Crashed, "the command reached --max-runtime"),
+        (_, Some(EndCause::Terminated)) => (
+            Terminated,
+            "a signal terminated the holder, which released the lock",
+        ),
         (_, Some(EndCause::Expired)) => (Lost, "the lease expired without a release"),
         (_, Some(EndCause::Reported)) => (Lost, "the holder reported that it lost the lock"),
         (ClaimEnd::Lost, Some(EndCause::Outage)) => (Lost, "the lease expired during an outage"),
@@ -657,6 +709,47 @@ mod tests {
             (records.samples.total_lost(), records.tracker.losses),
             (1, 1)
         );
+    }
+
+    #[test]
+    fn revocation_is_one_incident_from_its_first_poll() {
+        let mut revoked = lock(Some(1), 0);
+        revoked[0].holders[0].state = ClaimState::Revoked;
+        let mut polls = vec![(1, lock(Some(1), 0))];
+
+        for (at, locks) in [(2, revoked.clone()), (3, revoked), (4, vec![])] {
+            polls.push((at, locks));
+            let records = records(&polls);
+
+            let all = records.incidents.sorted();
+            let found = Vec::from_iter(all.iter().map(|item| (item.kind, item.to, item.times)));
+            assert_eq!(found, [(IncidentKind::Revoked, 2000, 1)]);
+            assert_eq!(records.samples.total_lost(), 1);
+        }
+    }
+
+    #[test]
+    fn termination_is_one_incident_and_no_loss() {
+        for poll in [2, 3] {
+            let mut records = records(&[(1, lock(Some(1), 0))]);
+            let notice = (Notice::Terminated(ClaimId::new(1, 1)), ClaimInfo::default());
+
+            for at in 2..5 {
+                let notices = Vec::from_iter((at >= poll).then(|| notice.clone()));
+                records.update(&Snapshot {
+                    notices,
+                    ..snapshot(at * 1000, vec![])
+                });
+            }
+
+            let all = records.incidents.sorted();
+            let found = Vec::from_iter(all.iter().map(|item| (item.kind, item.times)));
+            assert_eq!(found, [(IncidentKind::Terminated, 1)]);
+            assert_eq!(
+                (records.samples.total_lost(), records.tracker.losses),
+                (0, 0)
+            );
+        }
     }
 
     #[test]

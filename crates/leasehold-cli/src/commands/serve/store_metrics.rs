@@ -128,7 +128,9 @@ fn record_endings(records: &Records) {
         ("reported", ClaimEnd::Lost.due_to(EndCause::Reported)),
         ("revoked", ClaimEnd::Revoked.into()),
     ] {
-        let lost = count(&|other| other == ending);
+        // The label `crashed` includes the commands that reached `--max-runtime`.
+        let is_timeout = |other: Ending| other.cause == Some(EndCause::TimedOut);
+        let lost = count(&|other| other == ending || (cause == "crashed" && is_timeout(other)));
         set_counter(
             "leasehold_store_losses_total",
             help,

@@ -15,7 +15,7 @@ use leasehold::internal::text;
 use leasehold::url::Url;
 use leasehold::{ClaimState, ResourceName};
 use serde::{Serialize, Serializer};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 /// The number of holders, and of waiters, that a row of the overview lists.
@@ -134,10 +134,13 @@ impl<'r> Overview<'r> {
         events.truncate(MAX_INCIDENTS);
 
         let search = Filter::new(&query.search);
+        let free = LockTracker::default();
+        let past = past_names(records, query).into_iter();
         let found = records
             .tracker
             .locks()
-            .map(|(resource, lock)| (resource.as_str(), lock));
+            .map(|(resource, lock)| (resource.as_str(), lock))
+            .chain(past.map(|name| (name, &free)));
         let found = found.filter(|(name, lock)| {
             search.matches(
                 name,
@@ -176,6 +179,26 @@ impl<'r> Overview<'r> {
             rows: found.into_iter().take(query.rows).map(row).collect(),
         }
     }
+}
+
+/// Returns the free locks that have a history. Only a search lists them, and only once a poll has
+/// shown that they are free.
+fn past_names<'r>(records: &'r Records, query: &RowQuery) -> HashSet<&'r str> {
+    if query.search.trim().is_empty() || records.last_poll.is_none() {
+        return HashSet::new();
+    }
+
+    let incidents = records.incidents.sorted().into_iter();
+    let mut names: HashSet<&str> = incidents.map(|incident| incident.name.as_str()).collect();
+    names.extend(records.history.locks.keys().map(String::as_str));
+    names.extend(records.tracker.reported_locks().map(ResourceName::as_str));
+
+    // The incidents of the store have no name.
+    names.remove("");
+    for (resource, _) in records.tracker.locks() {
+        names.remove(resource.as_str());
+    }
+    names
 }
 
 /// Serializes a rate with the mark that makes the dashboard show it as "at least".

@@ -98,7 +98,8 @@ pub async fn release_leases(
 }
 
 /// Returns the notices for a run whose releases would look like ordinary ones to a monitor: it has
-/// lost locks, its command was killed or timed out, or it was a leader whose command failed.
+/// lost locks, its command was killed, terminated or timed out, or it was a leader whose command
+/// failed.
 pub fn exit_notices(plan: &RunPlan, set: &LeaseSet, report: &RunReport, code: Code) -> Vec<Notice> {
     let guards = set.iter().filter_map(|lease| match &lease.source {
         LeaseSource::Own(guard) => Some(guard),
@@ -129,13 +130,16 @@ pub fn exit_notices(plan: &RunPlan, set: &LeaseSet, report: &RunReport, code: Co
     // after Ctrl-C or a signal to `leasehold`, which are deliberate.
     let has_crashed =
         (plan.request.is_candidate || was_killed) && has_failed && !report.was_signalled;
-    if !has_crashed && !report.timed_out {
-        return Vec::new();
-    }
+    // A signal is how a leader resigns, so it needs no explanation there.
+    let was_terminated = was_killed && has_failed && !plan.request.is_candidate;
+    let notice = match (report.timed_out, has_crashed, was_terminated) {
+        (true, ..) => Notice::TimedOut,
+        (_, true, _) => Notice::Abandoned,
+        (.., true) => Notice::Terminated,
+        _ => return Vec::new(),
+    };
 
-    guards
-        .map(|guard| Notice::Abandoned(guard.claim()))
-        .collect()
+    guards.map(|guard| notice(guard.claim())).collect()
 }
 
 /// Posts the notices, unless the store is down.

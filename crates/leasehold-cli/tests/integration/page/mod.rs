@@ -1,12 +1,16 @@
 //! The dashboard of `leasehold serve`: in a real browser, and with requests that it must reject.
 
 mod demo;
+mod events;
 mod figures;
 mod incident;
 mod load;
 mod losses;
+mod navigation;
+mod outage;
 mod overload;
 mod proxy;
+mod release;
 mod slow_store;
 
 use crate::support::browser::Browser;
@@ -15,11 +19,12 @@ use crate::support::server::Server;
 use crate::support::{Process, STEP_TIMEOUT, TestDir, code, err, wait_for};
 use futures_util::{StreamExt, stream};
 use leasehold::{Client, Guard};
+use serde_json::{Value, json};
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::runtime::Runtime;
 
 const TOKEN: &str = "correct-horse-battery";
@@ -75,6 +80,13 @@ impl TestEnv {
         command.env("LEASEHOLD_URL", self.redis.url());
         ServeProcess::start(&self.dir, command)
     }
+
+    /// Starts `serve` with these bars and events in its history file.
+    fn serve_with_history(&self, locks: Value, events: Value) -> ServeProcess {
+        let file = json!({"locks": locks, "troubles": events});
+        fs::write(self.dir.path("history.json"), file.to_string()).unwrap();
+        self.serve(&["--history", "history.json"])
+    }
 }
 
 fn open_dashboard(env: &TestEnv, serve: &ServeProcess) -> Browser {
@@ -97,9 +109,21 @@ fn force_release(browser: &mut Browser) {
     browser.expect_in("#claims", &["Held"]);
     browser.expect(&["Force-release…"]);
     browser.evaluate("document.getElementById('take').click()");
-    browser.expect(&["The holder is notified"]);
+    browser.expect(&["Each holder is notified"]);
     browser.evaluate("document.getElementById('person').value = 'Ann'");
     browser.evaluate("document.getElementById('go').click()");
+}
+
+fn search(browser: &mut Browser, text: &str) {
+    browser.evaluate(&format!(
+        "{{ const box = document.getElementById('search'); box.value = '{text}'; box.dispatchEvent(new Event('input')) }}"
+    ));
+}
+
+/// Returns the Unix time in milliseconds of so many seconds ago.
+fn seconds_ago(seconds: u64) -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+    now.as_millis() as u64 - seconds * 1000
 }
 
 fn terminate(mut run: Process) {
@@ -280,9 +304,7 @@ fn list_of_20000_locks_is_truncated_but_searchable() {
         "body",
         &["Held 20,000", "19,800 more locks are not shown"],
     );
-    browser.evaluate(
-        "const box = document.getElementById('search'); box.value = 'order:1999'; box.dispatchEvent(new Event('input'))",
-    );
+    search(&mut browser, "order:1999");
     browser.expect(&["order:19990", "order:19999"]);
     let rows = browser.evaluate("document.querySelectorAll('#locks tbody tr').length");
     assert_eq!(rows, 11);
@@ -355,7 +377,7 @@ fn force_release_is_rejected_if_holder_changed() {
         .env("LEASEHOLD_URL", env.redis.url())
         .output()
         .unwrap();
-    let lock: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let lock: Value = serde_json::from_slice(&output.stdout).unwrap();
     let host = format!("Host: {}", serve.address);
     let token = format!("Authorization: Bearer {TOKEN}");
     let release = |holders: &str| {
@@ -364,6 +386,7 @@ fn force_release_is_rejected_if_holder_changed() {
     };
 
     assert_eq!(release("00000000000000010000000000000002"), 409);
+    assert_eq!(release(""), 409);
     assert!(!holder.has_exited());
 
     let claim = lock["holders"][0]["claim"].as_str().unwrap();
@@ -477,7 +500,7 @@ fn grafana_and_alerts_use_documented_metrics() {
         .map(|path| fs::read_to_string(path).unwrap())
         .collect();
     let grafana = read("grafana.json");
-    serde_json::from_str::<serde_json::Value>(&grafana).unwrap();
+    serde_json::from_str::<Value>(&grafana).unwrap();
     let mut metric_count = 0;
 
     for text in [grafana, read("alerts.yml")] {

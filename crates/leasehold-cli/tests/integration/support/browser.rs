@@ -1,6 +1,6 @@
 //! A headless Chromium, driven through the DevTools protocol over a pipe.
 
-use super::{Process, STEP_TIMEOUT, TestDir};
+use super::{Process, STEP_TIMEOUT, TestDir, wait_for};
 use leasehold_testkit::tool::Tool;
 use serde_json::{Value, json};
 use std::fs::{File, OpenOptions};
@@ -112,6 +112,25 @@ impl Browser {
         let response = self.call("Runtime.evaluate", request);
         assert_eq!(response["exceptionDetails"], Value::Null, "{expression}");
         response["result"]["value"].clone()
+    }
+
+    /// Waits until an expression in the page is true.
+    pub fn wait_until(&mut self, condition: &str) {
+        wait_for(condition, || {
+            (self.evaluate(condition) == true).then_some(())
+        });
+    }
+
+    /// Types into the element that has the focus, and presses Enter.
+    pub fn enter(&mut self, text: &str) {
+        if !text.is_empty() {
+            self.call("Input.insertText", json!({"text": text}));
+        }
+        for kind in ["keyDown", "keyUp"] {
+            let key =
+                json!({"type": kind, "key": "Enter", "windowsVirtualKeyCode": 13, "text": "\r"});
+            self.call("Input.dispatchKeyEvent", key);
+        }
     }
 
     /// Waits until the page shows all these texts.

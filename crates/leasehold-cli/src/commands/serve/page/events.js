@@ -24,6 +24,7 @@ const KINDS = /** @type {const} */ ({
   held_long: ["Long hold", "amber"],
   many_wait: ["Long queue", "amber"],
   unknown: ["Unknown", "gray"],
+  terminated: ["Terminated", "gray"],
 });
 
 /** A group with more events than this is folded into one line. */
@@ -33,7 +34,7 @@ const UNFOLDED = 4;
 const opened = new Set();
 
 /** The kinds that are the ending of a hold, and do not last. */
-const ENDINGS = ["lost", "crashed", "revoked", "unknown"];
+const ENDINGS = ["lost", "crashed", "revoked", "unknown", "terminated"];
 
 /** @param {Kind} kind */
 function kindBadge(kind) {
@@ -50,9 +51,17 @@ export function problemBadge(kind) {
   return badge(ENDINGS.includes(kind) ? `${label} earlier` : label, tone);
 }
 
+/**
+ * @param {number} from
+ * @param {number} to
+ */
+function periodText(from, to) {
+  return [...new Set([from, to].map(clock))].join(" to ");
+}
+
 /** @param {Trouble} trouble */
-function when(trouble) {
-  return make("time", trouble.is_now ? `since ${clock(trouble.from)}` : clock(trouble.to));
+function when({ kind, from, to, is_now: isNow }) {
+  return make("time", isNow ? `since ${clock(from)}` : ENDINGS.includes(kind) ? periodText(from, to) : clock(to));
 }
 
 /** @param {Trouble} trouble */
@@ -61,7 +70,7 @@ export function eventItem(trouble) {
   const subject = make("span");
   if (trouble.kind === "store_down") {
     const length = make("b", trouble.is_now ? "Store down for " : `Store was down for ${span(trouble.to - trouble.from)}`);
-    if (trouble.is_now) length.append(ticking("since", trouble.from));
+    if (trouble.is_now) length.append(ticking("down", trouble.from));
     subject.append(length);
   } else {
     subject.append(trouble.kind === "replica_stall" ? make("b", "No grants") : lockLink(trouble.name));
@@ -69,7 +78,8 @@ export function eventItem(trouble) {
     if (!ENDINGS.includes(trouble.kind) && !trouble.is_now) subject.append(make("span", " · resolved", "soft"));
   }
   const period = trouble.kind === "store_down" && !trouble.is_now ? `From ${clock(trouble.from)} to ${clock(trouble.to)} · ` : "";
-  item.append(kindBadge(trouble.kind), subject, when(trouble), make("p", period + printable(trouble.text), trouble.kind === "not_renewing" ? "" : "sentence"));
+  const text = trouble.times > 1 ? trouble.text.replace("; holder:", "; last holder:") : trouble.text;
+  item.append(kindBadge(trouble.kind), subject, when(trouble), make("p", period + printable(text), trouble.kind === "not_renewing" ? "" : "sentence"));
   return item;
 }
 
@@ -93,14 +103,14 @@ function groupItems(group) {
   if (!latest || group.troubles.length <= UNFOLDED) return group.troubles.map(eventItem);
   const key = `${latest.kind} ${latest.is_now || group.from}`;
   const summary = make("summary", "", "event");
-  const names = group.troubles.slice(0, 3).map((trouble) => printable(trouble.name));
+  const names = [...new Set(group.troubles.map((trouble) => printable(trouble.name)))];
   const cause = ENDINGS.includes(latest.kind) ? `${latest.text.split(";")[0]}: ` : "";
-  const period = make("time", latest.is_now ? `since ${clock(group.from)}` : [...new Set([group.from, latest.to].map(clock))].join(" to "));
+  const period = make("time", latest.is_now ? `since ${clock(group.from)}` : periodText(group.from, latest.to));
   summary.append(kindBadge(latest.kind), make("b", `${count(group.count)} locks`), period);
-  summary.append(make("p", `${cause}${names.join(", ")}, …`, cause && "sentence"));
+  summary.append(make("p", `${cause}${names.slice(0, 3).join(", ")}, …`, cause && "sentence"));
   const list = make("ul", "", "events");
   list.append(...group.troubles.map(eventItem));
-  const hidden = group.count - group.troubles.reduce((sum, trouble) => sum + trouble.times, 0);
+  const hidden = group.count - names.length;
   if (hidden > 0) list.append(make("li", `and ${count(hidden)} more`, "note"));
   const details = make("details");
   // `update` keeps an old element, with its listener, if the new one has the same attributes. The

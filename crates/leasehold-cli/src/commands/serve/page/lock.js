@@ -1,7 +1,7 @@
 // The view of one lock: its figures, its events, its holders and its waiters.
 
 import { deadlockCard, eventItem } from "./events.js";
-import { badge, cell, count, find, lockKind, make, permits, printable, process, rate, span, stateBadge, ticking, tile, update, waiterCount } from "./show.js";
+import { atMost, badge, cell, count, find, lockKind, make, permits, printable, process, rate, span, stateBadge, ticking, tile, update, waiterCount } from "./show.js";
 
 /** @typedef {import("./show.js").Bar} Bar */
 /** @typedef {{count: number, median: number, p99: number}} Usual */
@@ -23,22 +23,41 @@ function timeTile(what, polled, { holds, held_us: held, waited_us: waited }) {
   // In microseconds. Without reported holds it is NaN, and is not shown.
   const mean = (what === "hold" ? held : waited) / holds;
   const reported = { kind: "mean", time: mean < 10_000 ? `${count(Math.round(mean))}µs` : span(mean / 1000), source: `of ${count(holds)} reported holds` };
-  const seen = polled && { kind: "median", time: `≤ ${span(polled.median)}`, source: `of the last ${count(polled.count)} seen by polls` };
+  const seen = polled && { kind: "median", time: atMost(polled.median), source: `of the last ${count(polled.count)} seen by polls` };
   const [first, second] = holds > (polled?.count ?? 0) ? [reported, seen] : [seen, holds > 0 && reported];
   const other = second ? `; ${second.kind} ${second.time} ${second.source}` : "";
   return tile(`${first === reported ? "Mean" : "Median"} ${what}`, first?.time ?? "–", first ? first.source + other : "no data yet");
 }
 
-/** @param {LockPage} view */
-export function showLock(view) {
-  update(find("name", HTMLElement), [new Text(printable(view.name))]);
-  const kind = view.holders.length ? lockKind(view) : [];
-  update(find("badges", HTMLElement), [stateBadge(view.holders[0]), ...kind]);
-  const losses = view.past.filter((bar) => bar.end === "lost" || bar.end === "revoked").length;
+/**
+ * Returns the badge and the explanation for a lock without holders.
+ * @param {LockPage} view
+ * @param {string | null} moment
+ */
+function vacancy(view, moment) {
+  if (moment === null) return { label: "Unknown", text: "The state of the lock is unknown until the store responds." };
+  const isSeen = view.waiting + view.past.length + view.troubles.length + view.reported.holds > 0;
+  if (!isSeen) return { label: "Not seen", text: `No lock has exactly this name ${moment}, or in the history.` };
+  return { label: "Free", text: `The lock has no holder ${moment}.` };
+}
+
+/**
+ * @param {LockPage} view
+ * @param {string | null} moment When the figures were true, such as "right now"; null if the store has never been read.
+ */
+export function showLock(view, moment) {
+  const heading = find("name", HTMLElement);
+  update(heading, [new Text(printable(view.name))]);
+  const vacant = vacancy(view, moment);
+  update(find("badges", HTMLElement), view.holders.length ? [stateBadge(view.holders[0]), ...lockKind(view)] : [badge(vacant.label, "gray")]);
+  const revoked = view.holders.filter((bar) => bar.state === "revoked").length;
+  const losses = revoked + view.past.filter((bar) => bar.end === "lost" || bar.end === "revoked").length;
+  const known = (/** @type {string} */ figure) => (moment === null ? "–" : figure);
+  const when = moment ?? "unknown";
   update(find("figures", HTMLElement), [
-    tile("Holders", count(view.held - view.in_cooldown), view.in_cooldown ? `right now, and ${count(view.in_cooldown)} in cooldown` : "right now"),
-    tile("Waiters", waiterCount(view), view.overloaded ? "in the queue; more may be outside" : "right now"),
-    tile("Hand-offs", rate(view.hand_offs), "per second"),
+    tile("Holders", known(count(view.held - view.in_cooldown)), view.in_cooldown ? `${when}, and ${count(view.in_cooldown)} in cooldown` : when),
+    tile("Waiters", known(waiterCount(view)), view.overloaded ? "in the queue; more may be outside" : when),
+    tile("Hand-offs", known(rate(view.hand_offs)), "per second"),
     tile("Lost or revoked", count(losses), "in this history", losses > 0),
     timeTile("hold", view.holds, view.reported),
     timeTile("wait", view.waits, view.reported),
@@ -59,7 +78,7 @@ export function showLock(view) {
     return row;
   });
   if (claims.length === 0) {
-    const [row, free] = [make("tr"), cell("", "The lock is free.", "empty")];
+    const [row, free] = [make("tr"), cell("", vacant.text, "empty")];
     free.colSpan = 6;
     row.append(free);
     claims.push(row);
@@ -67,7 +86,9 @@ export function showLock(view) {
   const body = find("claims", HTMLTableElement).tBodies[0];
   if (body) update(body, claims);
   // `take` is the force-release button, and `shell` shows the command that does the same.
-  find("take", HTMLButtonElement).classList.toggle("needless", view.holders.length === 0);
+  const take = find("take", HTMLButtonElement);
+  if (view.holders.length === 0 && document.activeElement === take) heading.focus({ preventScroll: true });
+  take.classList.toggle("needless", view.holders.length === 0);
   find("shell", HTMLElement).hidden = view.holders.length === 0;
   update(find("command", HTMLElement), [new Text(view.release)]);
 }

@@ -12,7 +12,7 @@ use crate::checkup;
 use crate::output::stderr::print_message;
 use crate::output::stdout::to_json;
 use crate::output::view::{self, timestamp};
-use crate::store::revoke::{FOREIGN_KEY_MESSAGE, revoked_text};
+use crate::store::revoke::{FOREIGN_KEY_MESSAGE, Revocation, revoked_text};
 use axum::body::Body;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::request::Parts;
@@ -20,7 +20,8 @@ use axum::http::{HeaderName, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream::unfold;
 use leasehold::diagnose::{Finding, Severity};
-use leasehold::{ClaimInfo, ResourceName};
+use leasehold::internal::text::format_duration;
+use leasehold::{ClaimId, ClaimState, ResourceName};
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use std::convert::Infallible;
@@ -37,11 +38,12 @@ const CSS: &str = "text/css; charset=utf-8";
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The path, content type and content of each static file.
-const FILES: [(&str, &str, &str); 11] = [
+const FILES: [(&str, &str, &str); 12] = [
     ("/", HTML, include_str!("page.html")),
     ("/chart.js", JAVASCRIPT, include_str!("chart.js")),
     ("/events.js", JAVASCRIPT, include_str!("events.js")),
     ("/lock.js", JAVASCRIPT, include_str!("lock.js")),
+    ("/navigation.js", JAVASCRIPT, include_str!("navigation.js")),
     ("/overview.js", JAVASCRIPT, include_str!("overview.js")),
     ("/page.css", CSS, include_str!("page.css")),
     ("/page.js", JAVASCRIPT, include_str!("page.js")),
@@ -332,26 +334,27 @@ async fn release(server: &ServerState, request: &Parts) -> Result<Response, Reje
         return Err(bad_request("this server does not show this lock".into()));
     }
 
-    // The confirmation dialog may have been open for minutes, so the holder may have changed.
-    // `holders` has the claim IDs that the user saw, of which one must still hold the lock.
-    let expected = query("holders");
-    let holders = server.holders(&name);
-    let mut claims = holders.iter().filter_map(|holder| holder.claim);
-    if !expected.is_empty() && !claims.any(|claim| expected.contains(&claim.to_string())) {
-        let reason = "the lock has another holder now, so it was not released";
-        return Err((StatusCode::CONFLICT, reason.into()));
-    }
+    // The dialog may have been open for minutes, so `holders` has the claim IDs that it named, even
+    // if there are none. Only a script omits the parameter, to revoke every holder.
+    let named = query_param(&request.uri, "holders");
+    let is_named = |claim: ClaimId| {
+        let claim = claim.to_string();
+        named
+            .as_ref()
+            .is_none_or(|named| named.split(',').any(|id| id == claim))
+    };
+    let revocation = server.watcher.monitor.revoke(&name, now, is_named).await;
 
-    let names: Vec<String> = holders.iter().map(view::client_text).collect();
+    let revoked = revocation.iter().flat_map(|revocation| &revocation.revoked);
+    let names: Vec<String> = revoked.map(view::client_text).collect();
     let from = if names.is_empty() {
         String::new()
     } else {
         format!(" from {}", names.join(", "))
     };
 
-    let (status, result) = match server.watcher.monitor.revoke(&name, now).await {
-        Ok(revoked) if revoked.is_foreign => (StatusCode::CONFLICT, FOREIGN_KEY_MESSAGE.into()),
-        Ok(revoked) => (StatusCode::OK, revoked_text(revoked, now).into()),
+    let (status, result) = match revocation {
+        Ok(revocation) => describe(&revocation, now),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
     };
 
@@ -365,17 +368,37 @@ async fn release(server: &ServerState, request: &Parts) -> Result<Response, Reje
     Ok((status, result).into_response())
 }
 
-impl ServerState {
-    fn holders(&self, name: &str) -> Vec<ClaimInfo> {
-        let records = self.watcher.records();
-        let lock = ResourceName::new(name)
-            .ok()
-            .and_then(|name| records.tracker.lock(&name));
-        lock.into_iter()
-            .flat_map(|lock| &lock.holds)
-            .map(|hold| hold.info.clone())
-            .collect()
+/// Returns the status and the text of the response to a force-release.
+fn describe(revocation: &Revocation, now: bool) -> (StatusCode, String) {
+    if revocation.outcome.is_foreign {
+        return (StatusCode::CONFLICT, FOREIGN_KEY_MESSAGE.into());
     }
+    if revocation.revoked.is_empty() && revocation.kept > 0 {
+        let reason = "the lock has another holder now, so it was not released";
+        return (StatusCode::CONFLICT, reason.into());
+    }
+
+    let mut text = revoked_text(revocation.outcome, now).to_owned();
+    if revocation.kept > 0 {
+        text += &format!(
+            "; holders that were not named keep their permits ({})",
+            revocation.kept
+        );
+    }
+
+    // A detached hold may have no process that releases it after a revocation.
+    let detached = revocation
+        .revoked
+        .iter()
+        .filter(|holder| holder.state == ClaimState::Detached);
+    if !now && let Some(left) = detached.filter_map(|holder| holder.lease_left).max() {
+        text += &format!(
+            "; the lock has a detached hold, so it stays taken for up to {}; if nothing is running under it, force-release it again without waiting for the holder",
+            format_duration(left)
+        );
+    }
+
+    (StatusCode::OK, text)
 }
 
 fn bad_request(message: String) -> Rejection {

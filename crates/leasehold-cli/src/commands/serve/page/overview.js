@@ -18,8 +18,9 @@ import { cell, count, find, lockKind, lockLink, make, printable, process, proces
  * @param {Overview} view
  * @param {string} search
  * @param {() => void} showMore
+ * @param {boolean} isKnown False if the store has never been read.
  */
-export function showOverview(view, search, showMore) {
+export function showOverview(view, search, showMore, isKnown) {
   update(find("deadlocks", HTMLElement), view.deadlocks.map(deadlockCard));
   const events = eventItems(view.events);
   update(find("events", HTMLElement), events.length ? events : [make("li", "No lost locks, deadlocks or outages.", "empty")]);
@@ -27,8 +28,8 @@ export function showOverview(view, search, showMore) {
   const left = view.matching - view.rows.length;
   /** @type {Node[]} */
   const more = [];
-  if (view.matching === 0) more.push(new Text(search ? "No lock matches. " : "No lock is held or waited for."));
-  if (view.matching === 0 && search) more.push(new Text("Show the history of "), lockLink(search));
+  const none = search.trim() ? "No lock matches, in use or in the history." : "No lock is held or waited for.";
+  if (view.matching === 0) more.push(new Text(isKnown ? none : "The locks are unknown until the store responds."));
   if (left) {
     const button = make("button", "Show more");
     button.addEventListener("click", showMore);
@@ -40,17 +41,18 @@ export function showOverview(view, search, showMore) {
 /**
  * @param {Overview} view
  * @param {{down_since: number | null, round_trip: number | null}} store
+ * @param {string | null} moment When the figures were true, such as "right now"; null if the store has never been read.
  */
-export function showTiles(view, { down_since: downSince, round_trip: trip }) {
-  // Without a round trip, the store has never been read.
-  const known = (/** @type {string} */ figure) => (trip === null ? "–" : figure);
+export function showTiles(view, { down_since: downSince, round_trip: trip }, moment) {
+  const known = (/** @type {string} */ figure) => (moment === null ? "–" : figure);
+  const when = moment ?? "unknown";
   const latency = trip === null ? "–" : `${trip < 10 ? trip.toFixed(1) : count(Math.round(trip))} ms`;
   update(find("tiles", HTMLElement), [
-    tile("Held", known(count(view.held - view.in_cooldown)), view.in_cooldown ? `locks right now, and ${count(view.in_cooldown)} in cooldown` : "locks right now"),
+    tile("Held", known(count(view.held - view.in_cooldown)), view.in_cooldown ? `locks ${when}, and ${count(view.in_cooldown)} in cooldown` : `locks ${when}`),
     tile("Waiting", known(waiterCount(view)), view.overloaded ? "in queues; more may be outside" : "clients in queues"),
     tile("Hand-offs", known(rate(view.hand_offs)), view.hottest === null ? "per second" : `per second, most on ${printable(view.hottest)}`),
     tile("Lost or revoked", count(view.lost_last_hour), "in the last hour", view.lost_last_hour > 0),
-    tile("Deadlocks", known(count(view.deadlocks.length)), "detected right now", view.deadlocks.length > 0),
+    tile("Deadlocks", known(count(view.deadlocks.length)), moment ? `detected ${moment}` : when, view.deadlocks.length > 0),
     tile("Store latency", downSince ? "Down" : latency, "round trip", downSince !== null),
   ]);
 }

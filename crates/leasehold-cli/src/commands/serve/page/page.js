@@ -6,6 +6,7 @@
 
 import { drawChart } from "./chart.js";
 import { showLock } from "./lock.js";
+import { enterView, expectMoreRows, keepValue, leaveView } from "./navigation.js";
 import { showOverview, showTiles } from "./overview.js";
 import { confirmRelease } from "./release.js";
 import { badge, clock, count, find, make, printable, span, tick, update, waiterCount } from "./show.js";
@@ -58,6 +59,13 @@ let heard = 0;
 let interval = 0;
 let rows = 200;
 let error = "";
+/** Why the server does not show the chosen lock; empty if it does. */
+let rejection = "";
+/**
+ * The `moment` with which the view was last drawn.
+ * @type {string | null}
+ */
+let drawnMoment = null;
 
 /** Returns the lock that the address names; empty for all locks. */
 function chosen() {
@@ -81,35 +89,66 @@ function receive(text) {
   // interval.
   const isBack = store?.down_since && !event.store.down_since;
   if (store?.seen && event.store.seen && event.store.seen > store.seen && !isBack) interval = event.store.seen - store.seen;
-  const isFirst = !store?.seen;
   store = event.store;
   samples = event.samples ?? samples;
   ahead = store.now - Date.now();
   heard = Date.now();
   error = "";
+  rejection = "";
   login.hidden = true;
   const isSameLock = view && "release" in view && view.name === chosen();
   view = event.view ?? view;
-  if (view && (event.view || isFirst)) {
-    all.hidden = "release" in view;
-    one.hidden = !all.hidden;
-    if ("release" in view) showLock(view);
-    else if (store.seen) showOverview(view, search.value, showMore);
-  }
+  const isSameMoment = moment() === drawnMoment;
+  if (event.view) showView();
   // The last check may have found only that the store was down.
   if (isBack) check().catch(() => {});
   // A busy lock has several events per second, and its timeline is costly. The timer redraws that.
-  if (isSameLock) showState();
+  if (isSameLock && isSameMoment) showState();
   else refresh();
+  if (event.view) enterView("release" in event.view ? event.view.name : "");
+}
+
+function showView() {
+  if (!view) return;
+  drawnMoment = moment();
+  all.hidden = "release" in view;
+  one.hidden = !all.hidden;
+  if ("release" in view) showLock(view, drawnMoment);
+  else showOverview(view, search.value, showMore, drawnMoment !== null);
+}
+
+/** Returns true if the server does not respond. */
+function isOffline() {
+  // The server sends an event after each poll, and pauses for nine times a slow poll's duration
+  // (`took`). So it counts as silent only after ten times that, three intervals and 5 s. A hidden
+  // tab gets events too rarely to tell.
+  return error !== "" || (!document.hidden && Boolean(store?.seen) && Date.now() - heard > 5000 + 3 * interval + 10 * (store?.took ?? 0));
+}
+
+/** Returns the time of the last poll while the store or the server is down. The view stays at that time. */
+function frozenAt() {
+  return store?.down_since || isOffline() ? (store?.seen ?? null) : null;
+}
+
+/** Says when the view's figures were true; null if the store has never been read. */
+function moment() {
+  if (!store?.seen) return null;
+  return frozenAt() ? `at ${clock(store.seen)}` : "right now";
 }
 
 function showMore() {
+  expectMoreRows();
   rows *= 5;
   open();
 }
 
 /** @param {unknown} problem */
 function fail(problem) {
+  rejection = problem instanceof Refused && problem.isInvalid ? problem.message : "";
+  if (rejection) {
+    view = undefined;
+    all.hidden = one.hidden = login.hidden = true;
+  }
   error = problem instanceof Refused ? problem.message : "no connection to leasehold serve";
   const needsToken = problem instanceof Refused && problem.needsToken;
   if (needsToken && login.hidden) {
@@ -125,7 +164,7 @@ function refresh() {
   showState();
   if (view && "release" in view && store && !document.hidden) {
     const now = Date.now() + ahead;
-    drawTimeline([...view.holders, ...view.waiters, ...view.past], outagesUntil(store, now), now, view.complete_since);
+    drawTimeline([...view.holders, ...view.waiters, ...view.past], outagesUntil(store, now), frozenAt() ?? now, view.complete_since);
   }
 }
 
@@ -142,22 +181,19 @@ function outagesUntil(store, now) {
 function showState() {
   const now = Date.now() + ahead;
   const silence = heard ? Date.now() - heard : 0;
-  // The server sends an event after each poll, and pauses for nine times a slow poll's duration
-  // (`took`). So it counts as silent only after ten times that, three intervals and 5 s. A hidden
-  // tab gets events too rarely to tell.
-  const isOffline = error !== "" || (!document.hidden && Boolean(store?.seen) && silence > 5000 + 3 * interval + 10 * (store?.took ?? 0));
   const shown = store?.seen ? ` Showing the state at ${clock(store.seen)}.` : "";
   let text = "";
-  if (isOffline) {
-    const why = error || "no update from leasehold serve";
-    text = `${why.charAt(0).toUpperCase()}${why.slice(1)}${heard ? ` for ${span(silence)}` : ""}.${shown}`;
+  if (rejection) {
+    text = `${capitalize(printable(rejection))}.`;
+  } else if (isOffline()) {
+    text = `${capitalize(error || "no update from leasehold serve")}${heard ? ` for ${span(silence)}` : ""}.${shown}`;
   } else if (store?.down_since) {
     text = `The store has been down since ${clock(store.down_since)}: ${printable(store.why ?? "")}.${shown}`;
   }
   update(alarm, [new Text(text)]);
   alarm.hidden = !text;
   for (const part of [all, one]) part.classList.toggle("old", text !== "" || !store?.seen);
-  const fault = isOffline ? "Disconnected" : text && "Store down";
+  const fault = rejection ? "Not shown" : isOffline() ? "Disconnected" : text && "Store down";
   const status = find("state", HTMLElement);
   const listing = store?.progress?.[1] ? ` · listing the locks: ${store.progress.map(count).join(" of ")}` : " · reading the store…";
   const age = store?.seen ? now - store.seen : 0;
@@ -168,11 +204,17 @@ function showState() {
   status.classList.toggle("live", !fault && !isOld && store !== undefined);
   showTitle(fault);
   if (!view || !store || document.hidden) return;
+  if (moment() !== drawnMoment) showView();
   if (!("release" in view)) {
-    showTiles(view, store);
+    showTiles(view, store, drawnMoment);
     drawChart(samples, outagesUntil(store, now), now);
   }
-  tick(now);
+  tick(frozenAt() ?? now, isOffline() ? store.now : now);
+}
+
+/** @param {string} text */
+function capitalize(text) {
+  return text.charAt(0).toUpperCase() + text.slice(1);
 }
 
 /**
@@ -185,7 +227,7 @@ function showTitle(fault) {
   let figures = "";
   if (view && "release" in view) {
     const state = view.held > view.in_cooldown ? "held" : view.in_cooldown ? "in cooldown" : "free";
-    figures = `${printable(view.name)}: ${state}, ${waiterCount(view)} waiting`;
+    figures = printable(view.name) + (fault || !store?.seen ? "" : `: ${state}, ${waiterCount(view)} waiting`);
   } else if (view && !fault && store?.seen) {
     figures = `${count(view.held - view.in_cooldown)} held, ${waiterCount(view)} waiting`;
   }
@@ -227,6 +269,8 @@ function begin() {
   check().catch(() => {});
 }
 
+keepValue(search);
+keepValue(sort);
 let typed = 0;
 search.addEventListener("input", () => {
   clearTimeout(typed);
@@ -240,10 +284,12 @@ login.addEventListener("submit", (event) => {
   begin();
 });
 find("take", HTMLButtonElement).addEventListener("click", () => {
-  const holders = view && "release" in view ? view.holders : [];
-  confirmRelease(chosen(), holders.flatMap((bar) => bar.claim ?? []));
+  if (view && "release" in view) confirmRelease(view);
 });
-addEventListener("hashchange", open);
+addEventListener("hashchange", () => {
+  leaveView();
+  open();
+});
 addEventListener("resize", refresh);
 addEventListener("online", () => stream?.revive(1000));
 document.addEventListener("visibilitychange", () => {

@@ -1,57 +1,85 @@
 // The dialog that force-releases a lock.
 
-import { find, printable } from "./show.js";
-import { hasToken, keepToken, request } from "./stream.js";
+import { count, find, make, printable, process, stateBadge } from "./show.js";
+import { Refused, hasToken, keepToken, request } from "./stream.js";
 
 const dialog = find("confirm", HTMLDialogElement);
 const atOnce = find("at-once", HTMLInputElement);
 const person = find("person", HTMLInputElement);
 const token = find("confirm-token", HTMLInputElement);
+const tokenField = find("token-again", HTMLElement);
 const answer = find("answer", HTMLElement);
+const cancel = find("cancel", HTMLButtonElement);
 const go = find("go", HTMLButtonElement);
 
 let name = "";
-/** @type {string[]} */
+/**
+ * The claims that the dialog names. The server revokes no others.
+ * @type {string[]}
+ */
 let holders = [];
+/** True while a request is in flight. Disabling the button instead would drop the keyboard's focus. */
+let isPending = false;
 
 /**
- * Asks whether the lock is to be force-released, if these claims still hold it.
- * @param {string} lock
- * @param {string[]} claims
+ * Asks whether the lock is to be force-released from the holders in this view.
+ * @param {import("./lock.js").LockPage} view
  */
-export function confirmRelease(lock, claims) {
-  name = lock;
-  holders = claims;
-  find("confirm-name", HTMLElement).textContent = printable(lock);
+export function confirmRelease(view) {
+  name = view.name;
+  holders = view.holders.flatMap((bar) => bar.claim ?? []);
+  find("confirm-name", HTMLElement).textContent = printable(name);
+  const items = view.holders.map((bar) => {
+    const item = make("li");
+    item.append(stateBadge(bar), " ", process(bar));
+    return item;
+  });
+  const unlisted = view.held - view.holders.length;
+  if (unlisted > 0) items.push(make("li", `${count(unlisted)} more holders are not listed, and are not revoked.`, "soft"));
+  find("confirm-holders", HTMLElement).replaceChildren(...items);
   atOnce.checked = false;
   find("danger", HTMLElement).hidden = true;
-  find("token-again", HTMLElement).hidden = hasToken();
+  tokenField.hidden = hasToken();
+  token.value = "";
   answer.textContent = "";
   go.hidden = false;
-  find("cancel", HTMLButtonElement).textContent = "Cancel";
+  cancel.textContent = "Cancel";
   dialog.showModal();
   person.focus();
 }
 
 async function release() {
-  if (token.value) keepToken(token.value.trim());
-  go.disabled = true;
+  const typed = token.value.trim() || undefined;
+  isPending = true;
   try {
     const order = `name=${encodeURIComponent(name)}&by=${encodeURIComponent(person.value)}&now=${atOnce.checked}&holders=${holders}`;
-    const done = await request(`release?${order}`, { method: "POST" });
+    const done = await request(`release?${order}`, { method: "POST" }, typed);
+    if (typed) keepToken(typed);
     answer.textContent = await done.text();
+    cancel.textContent = "Close";
+    cancel.focus();
     go.hidden = true;
-    find("cancel", HTMLButtonElement).textContent = "Close";
   } catch (error) {
     answer.textContent = error instanceof Error ? error.message : String(error);
-    find("token-again", HTMLElement).hidden = false;
+    if (error instanceof Refused && error.needsToken) {
+      tokenField.hidden = false;
+      token.value = "";
+      token.focus();
+    }
   } finally {
-    go.disabled = false;
+    isPending = false;
   }
 }
 
 atOnce.addEventListener("change", () => {
   find("danger", HTMLElement).hidden = !atOnce.checked;
 });
-find("cancel", HTMLButtonElement).addEventListener("click", () => dialog.close());
-go.addEventListener("click", () => void release());
+cancel.addEventListener("click", () => dialog.close());
+dialog.addEventListener("submit", (event) => {
+  event.preventDefault();
+  if (!isPending && !go.hidden) void release();
+});
+dialog.addEventListener("close", () => {
+  // The button that opened the dialog is gone once the lock is free.
+  if (!find("take", HTMLButtonElement).offsetParent) find("name", HTMLElement).focus();
+});

@@ -5,7 +5,7 @@
 /**
  * A hold or a wait. Times are milliseconds since 1970.
  * @typedef {{role: "holds" | "waits", from: number, to?: number, end?: "released" | "lost" | "revoked" | "unknown" | "granted" | "gone",
- *   cause?: "expired" | "outage" | "data_loss" | "crashed" | "reported",
+ *   cause?: "expired" | "outage" | "data_loss" | "crashed" | "timed_out" | "terminated" | "reported",
  *   state: string, claim?: string, token?: string, permits?: number, host?: string, pid?: number, program?: string,
  *   label?: string, foreign?: string, is_overdue?: boolean}} Bar
  */
@@ -97,6 +97,15 @@ export function span(ms) {
   if (seconds < 3600) return `${Math.floor(seconds / 60)}m ${seconds % 60}s`;
   if (seconds < 86400) return `${Math.floor(seconds / 3600)}h ${Math.floor((seconds % 3600) / 60)}m`;
   return `${Math.floor(seconds / 86400)}d ${Math.floor((seconds % 86400) / 3600)}h`;
+}
+
+/**
+ * Formats an upper bound of a time, rounded up to the last unit that `span` shows.
+ * @param {number} ms
+ */
+export function atMost(ms) {
+  const unit = ms < 1000 ? 1 : ms < 3_600_000 ? 1000 : ms < 86_400_000 ? 60_000 : 3_600_000;
+  return `≤ ${span(Math.ceil(ms / unit) * unit)}`;
 }
 
 /**
@@ -234,7 +243,7 @@ export function tile(label, value, unit, isBad = false) {
  * @param {{per_second: number, is_least: boolean}} rate
  */
 export function rate(rate) {
-  return (rate.is_least ? "≥ " : "") + (rate.per_second > 0 && rate.per_second < 100 ? rate.per_second.toFixed(1) : count(Math.round(rate.per_second)));
+  return (rate.is_least ? "≥ " : "") + (rate.per_second > 0 && rate.per_second < 100 ? rate.per_second.toFixed(1) : count(Math.floor(rate.per_second)));
 }
 
 /**
@@ -252,7 +261,8 @@ export function cell(name, content, kind = "") {
 
 /**
  * Returns an element that shows how long ago `at` is, or how long until then. `tick` writes its text.
- * @param {"since" | "until"} kind
+ * The kind "down" is like "since", for the one time that goes on during an outage: its own.
+ * @param {"since" | "until" | "down"} kind
  * @param {number | undefined} at
  */
 export function ticking(kind, at) {
@@ -267,13 +277,14 @@ export function ticking(kind, at) {
 
 /**
  * Brings all ticking texts up to date.
+ * @param {number} known The latest time at which the state of the locks is known.
  * @param {number} now
  */
-export function tick(now) {
-  for (const element of document.querySelectorAll("[data-since], [data-until]")) {
+export function tick(known, now) {
+  for (const element of document.querySelectorAll("[data-since], [data-until], [data-down]")) {
     if (element instanceof HTMLElement) {
-      const { since, until } = element.dataset;
-      const text = span(since === undefined ? Number(until) - now : now - Number(since));
+      const { since, until, down } = element.dataset;
+      const text = span(down ? now - Number(down) : until ? Number(until) - known : known - Number(since));
       if (element.textContent !== text) element.textContent = text;
     }
   }

@@ -14,6 +14,15 @@ const KEY = "leasehold-token";
 
 /** A request that the server refused. */
 export class Refused extends Error {
+  /**
+   * @param {string} message
+   * @param {boolean} [isInvalid] True if the request itself is wrong, so that a retry is useless.
+   */
+  constructor(message, isInvalid = false) {
+    super(message);
+    this.isInvalid = isInvalid;
+  }
+
   get needsToken() {
     return this.message.startsWith("wrong token");
   }
@@ -32,9 +41,9 @@ export function hasToken() {
  * Sends a request with the token.
  * @param {string} path
  * @param {RequestInit} [options]
+ * @param {string | null} [token] A token to try instead of the kept one.
  */
-export async function request(path, options = {}) {
-  const token = sessionStorage.getItem(KEY);
+export async function request(path, options = {}, token = sessionStorage.getItem(KEY)) {
   if (token && /[^ -~]/.test(token)) throw new Refused("wrong token: a token has only ASCII characters");
   // The token has its own header, since a proxy may need `Authorization` for its login. The URL is
   // built from the origin and the path, since `fetch` rejects one with a password, which the page's
@@ -44,7 +53,8 @@ export async function request(path, options = {}) {
   if (answer.ok) return answer;
   // `leasehold serve` rejects requests in plain text, so any other body comes from a proxy.
   const isOwn = answer.headers.get("content-type")?.startsWith("text/plain");
-  throw new Refused(isOwn ? await answer.text() : `the proxy in front of leasehold serve answered ${answer.status} ${answer.statusText}`.trim());
+  if (isOwn) throw new Refused(await answer.text(), answer.status === 400);
+  throw new Refused(`the proxy in front of leasehold serve answered ${answer.status} ${answer.statusText}`.trim());
 }
 
 /** Reads one stream after another, until it is closed. */
@@ -94,8 +104,8 @@ export class Stream {
       } catch (error) {
         if (this.#closed) return;
         this.onError(error);
-        // Without the right token, another attempt is useless.
-        if (error instanceof Refused && error.needsToken) return this.close();
+        // With a wrong token or an invalid request, another attempt is useless.
+        if (error instanceof Refused && (error.needsToken || error.isInvalid)) return this.close();
       }
       await new Promise((resolve) => setTimeout(resolve, this.polls ? POLL : RETRY));
     }

@@ -1,6 +1,6 @@
 // The timeline of one lock: a row for each claim, with a bar for each of its waits and holds.
 
-import { badge, cell, clock, count, find, make, process, span, stateBadge, timeTicks, update, zone } from "./show.js";
+import { atMost, badge, cell, clock, count, find, make, process, span, stateBadge, timeTicks, update, zone } from "./show.js";
 
 /** @typedef {import("./show.js").Bar} Bar */
 
@@ -23,7 +23,7 @@ const ENDS = /** @type {const} */ ({
   gone: ["Left queue", "gray", "It gave up, or held the lock only between two polls"],
 });
 
-const CAUSES = { expired: "expired", outage: "outage", data_loss: "data loss", crashed: "exited or hung", reported: "reported by holder" };
+const CAUSES = { expired: "expired", outage: "outage", data_loss: "data loss", crashed: "exited or hung", timed_out: "--max-runtime", terminated: "on a signal", reported: "reported by holder" };
 
 /**
  * Returns when a bar ends. `bar.end` says how it ended, so a bar without one is ongoing, and ends now.
@@ -53,7 +53,7 @@ function byClaim(bars, from, now) {
 /**
  * @param {Bar[]} bars Holders, waiters, then ended claims with the latest first.
  * @param {[number, number][]} outages
- * @param {number} now
+ * @param {number} now The latest time at which the state of the lock is known.
  * @param {[number, number]} completeSince Since when the history has all holds, and since when it has all long or lost ones.
  */
 export function drawTimeline(bars, outages, now, [all, long]) {
@@ -88,7 +88,7 @@ export function drawTimeline(bars, outages, now, [all, long]) {
       const hasCooldown = bar.state === "cooldown";
       const element = piece(`bar ${hasCooldown ? "cooldown" : bar.role} ${bar.end ?? ""}`, bar.from, end(bar, now));
       const activity = hasCooldown ? "Hold and cooldown" : bar.role === "holds" ? "Held" : "Waited";
-      element.title = `${activity} from ${clock(bar.from)} to ${bar.end ? clock(end(bar, now)) : "now"}`;
+      element.title = `${activity} from ${clock(bar.from)} to ${clock(end(bar, now))}`;
       track.append(element);
     }
     return claimRow(own, track, now);
@@ -125,7 +125,8 @@ function claimRow(own, track, now) {
   // Polls see an end late, so the total of a claim that has ended is an upper bound.
   const sum = (/** @type {Bar["role"]} */ role) => {
     const times = own.filter((bar) => bar.role === role).map((bar) => end(bar, now) - bar.from);
-    return times.length ? (own.every((bar) => bar.end) ? "≤ " : "") + span(times.reduce((sum, time) => sum + time, 0)) : "";
+    const format = own.every((bar) => bar.end) ? atMost : span;
+    return times.length ? format(times.reduce((sum, time) => sum + time, 0)) : "";
   };
   // The first bar is the latest and describes the row. If it is a wait that has ended, the claim's
   // hold does instead.
