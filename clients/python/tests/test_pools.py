@@ -149,3 +149,78 @@ def test_the_largest_pool_is_accepted(locks: Locks, name: str) -> None:
 def test_a_pool_cannot_be_reentrant(locks: Locks) -> None:
     with pytest.raises(InvalidRequest, match="cannot be re-entrant"):
         locks.pool("invalid", ["a"], reentrant=True)
+
+
+def test_several_members_are_granted_together(locks: Locks, name: str) -> None:
+    pool = locks.pool(name, range(3), count=2, timeout=LIMIT)
+
+    with locks.lock(f"{name}:0") as mutex, pool as held:
+        assert (held.members, held.member, mutex.members) == (("1", "2"), None, ())
+        assert held.name == f"{name}:1, {name}:2"
+        assert list(held.fences()) == list(held.tokens) == [f"{name}:1", f"{name}:2"]
+        assert held.token == held.tokens[f"{name}:1"]
+
+    with locks.pool(name, ["a"], count=1) as held:
+        assert (held.members, held.name) == (("a",), f"{name}:a")
+
+
+def test_too_few_free_members_are_busy(locks: Locks, name: str) -> None:
+    pool = locks.pool(name, range(2), count=2, timeout=0)
+    assert not pool.locked()
+
+    with locks.lock(f"{name}:0"):
+        with pytest.raises(Busy, match=r"fewer than 2 members .* \(size 2\)"), pool:
+            pass
+
+        assert pool.locked()
+        with locks.lock(f"{name}:1", timeout=LIMIT):
+            pass
+
+
+@pytest.mark.parametrize("count", [-1, 0, 3, 1.0, True, "2"])
+def test_an_invalid_count_is_rejected(locks: Locks, count: Any) -> None:
+    with pytest.raises(InvalidRequest, match="expected 1 to 2"):
+        locks.pool("invalid", ["a", "b", "a"], count=count)
+
+
+def test_a_ticket_resumes_several_members(locks: Locks, name: str) -> None:
+    pool = locks.pool(name, range(2), count=2)
+
+    async def main() -> None:
+        async with pool as held:
+            assert held.members == ("0", "1")
+            ticket = await held.detach(3600)
+
+        assert await pool.locked_async()
+        async with locks.resume(ticket) as resumed:
+            assert (resumed.name, resumed.fences()) == (held.name, held.fences())
+        assert not await pool.locked_async()
+
+    asyncio.run(main())
+
+
+def test_the_loss_of_one_member_ends_the_set(locks: Locks, name: str) -> None:
+    losses: list[Lost] = []
+
+    with pytest.raises(Lost), locks.pool(name, ["a", "b"], count=2, on_lost=losses.append):
+        locks.revoke(f"{name}:b")
+        eventually(lambda: losses)
+
+    assert (losses[0].name, losses[0].reason) == (f"{name}:a, {name}:b", "revoked")
+
+
+def test_the_list_has_a_pool_that_has_waiters(locks: Locks, name: str) -> None:
+    pool = locks.pool(name, range(2), count=2)
+
+    def listed() -> list[tuple[int | None, int, int]]:
+        found = (lock for lock in locks.list() if lock.name == name)
+        return [(lock.pool_size, len(lock.holders), len(lock.waiters)) for lock in found]
+
+    async def main() -> None:
+        waiter = asyncio.create_task(pool.acquire_async())
+        await asyncio.to_thread(eventually, lambda: listed() == [(2, 0, 1)])
+        waiter.cancel()
+
+    with locks.lock(f"{name}:0"):
+        asyncio.run(main())
+        assert locks.inspect(f"{name}:0").pool_size is None

@@ -113,6 +113,32 @@ def test_a_pool_is_one_attempt_named_after_its_member(
     assert (backend.metrics()["attempts_total"], backend.metrics()["grants_total"]) == (3, 2)
 
 
+@pytest.mark.parametrize("count", [None, 2])
+def test_a_pool_reports_its_failed_waits(
+    backend: Backend, locks: Locks, name: str, count: int | None
+) -> None:
+    pool = locks.pool(name, ["a", "b"], count=count)
+
+    async def cancel_a_wait() -> None:
+        waiter = asyncio.create_task(pool.acquire_async())
+        await asyncio.to_thread(eventually, lambda: backend.metrics()["waiting"] == 1)
+        waiter.cancel()
+
+    with locks.pool(name, ["a", "b"], count=2):
+        assert not pool.acquire(blocking=False)
+        assert not pool.acquire(timeout=BUSY_TIMEOUT)
+        asyncio.run(cancel_a_wait())
+        eventually(lambda: len(backend.spans("leasehold.acquire")) == 4)
+        eventually(lambda: backend.metrics()["waiting"] == 0)
+
+    causes = ["held", "timeout", "cancelled"]
+    assert backend.values("leasehold.acquire") == ["granted", *causes]
+    assert backend.values("leasehold.acquire", "leasehold.lock.name") == [f"{name}:a", *[name] * 3]
+    assert backend.values("leasehold.hold", "leasehold.lock.count") == [2]
+    for cause in causes:
+        assert backend.metrics()[f'failures_total{{cause="{cause}"}}'] == 1
+
+
 def test_tasks_have_their_own_spans(backend: Backend, locks: Locks, name: str) -> None:
     @locks.lock(name)
     async def work(task: str) -> None:

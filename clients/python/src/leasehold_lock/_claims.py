@@ -61,6 +61,8 @@ class LockInfo:
     waiters: tuple[ClaimInfo, ...]
     permits: int | None = None
     """How many permits its holders share; `None` for a lock with one holder."""
+    pool_size: int | None = None
+    """The number of members, if this is a pool with waiters in the result of `list`."""
 
     @classmethod
     def read(cls, message: dict[str, Any]) -> LockInfo:
@@ -68,4 +70,6 @@ class LockInfo:
         holders, waiters = (
             tuple(map(ClaimInfo.read, message[role])) for role in ("holders", "waiters")
         )
-        return cls(message["name"], holders, waiters, message.get("permits"))
+        return cls(
+            message["name"], holders, waiters, message.get("permits"), message.get("pool_size")
+        )

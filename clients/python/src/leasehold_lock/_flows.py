@@ -158,7 +158,7 @@ class Acquisition:
     def _accept(self, hold: Hold, grant: Message) -> Flow[bool]:
         """Make the hold ready for the caller. Return whether its grant is still usable."""
         if "members" in self._request:
-            hold.name = granted_name(self._name, grant)
+            hold.name = granted_name(self._request, grant)
         if hold.left(now()) <= MIN_TIME_LEFT and not (yield from self._is_fresh(hold)):
             return False
 
@@ -408,8 +408,11 @@ def busy(pool: Pool, connect: Connect, name: str, request: Message) -> Flow[Busy
         return error
 
     if "members" in request:
-        size = len(request["members"])
-        error = Busy(f"no member of the pool {name!r} (size {size}) was free during the wait")
+        which = f"the pool {name!r} (size {len(request['members'])})"
+        if (count := request.get("count", 1)) > 1:
+            error = Busy(f"fewer than {count} members of {which} were free during the wait")
+        else:
+            error = Busy(f"no member of {which} was free during the wait")
         error.name = name
         return error
 

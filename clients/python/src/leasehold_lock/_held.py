@@ -56,7 +56,9 @@ class BaseHeld:
         self.name = hold.name
         # With `Any` in place of `None`, type checkers let the holder of a pool use it as a string.
         self.member: str | Any = grant.get("member")
-        """The member that a pool has granted; `None` for other locks, and after `resume`."""
+        """The member that a pool without `count` has granted; else `None`, as after `resume`."""
+        self.members: tuple[str, ...] = tuple(grant.get("members", ()))
+        """The members that a pool with `count` has granted, sorted as text; else empty."""
         self.token = int(grant["token"])
         """The fencing token: larger than that of every earlier grant, unless the store has lost
         writes. To protect a write, use `fence`, which also tells two holders with equal tokens

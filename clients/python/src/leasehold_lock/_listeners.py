@@ -23,7 +23,7 @@ class Attempt:
     names: tuple[str, ...] = ()
     """The name of each lock. For `resume`, the names and the kind are known only from the grant.
 
-    For a pool, it is the pool's name until the grant, and then the member's full name.
+    For a pool, it is the pool's name until the grant, and then the full name of each member.
     """
     kind: Literal["mutex", "semaphore", "read", "write"] | None = None
     token: int | None = None
@@ -142,6 +142,8 @@ class Report:
             self._describe(response)
         elif "member" in response:
             attempt.names = (name,)
+        elif "members" in response:
+            attempt.names = tuple(sorted(response["tokens"]))
         self._dispatch(partial(self._emit, "on_acquired"))
 
     def enter(self) -> Callable[[], None]:

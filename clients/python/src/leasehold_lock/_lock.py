@@ -476,7 +476,7 @@ class Lock(BaseLock):
     def locked(self) -> bool:
         """Return whether any process holds the lock.
 
-        A semaphore is locked if too few permits are left for us, and a pool if no member is free.
+        A semaphore is locked if too few permits are left for us, and a pool if too few members are.
         """
         return run(self._is_locked(self._scope.pool.for_thread))
 
@@ -486,7 +486,7 @@ class Lock(BaseLock):
 
     def _is_locked(self, connect: Connect) -> Flow[bool]:
         if "members" in self._kind:
-            return (yield from self._is_each_member_locked(connect))
+            return (yield from self._has_too_few_members(connect))
 
         for name in flows.names(self._kind):
             lock = yield from flows.inspect(self._scope.pool, connect, name)
@@ -497,10 +497,13 @@ class Lock(BaseLock):
                 return True
         return False
 
-    def _is_each_member_locked(self, connect: Connect) -> Flow[bool]:
+    def _has_too_few_members(self, connect: Connect) -> Flow[bool]:
+        missing = self._kind.get("count", 1)
         for member in self._kind["members"]:
             lock = yield from flows.inspect(self._scope.pool, connect, full_name(self.name, member))
             if not lock.holders:
+                missing -= 1
+            if missing == 0:
                 return False
         return True
 

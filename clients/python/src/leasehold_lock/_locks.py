@@ -13,7 +13,7 @@ from ._credentials import CredentialProvider
 from ._election import Election
 from ._errors import InvalidRequest
 from ._lock import DetachedLock, Lock, Scope
-from ._members import unique_members
+from ._members import unique_members, valid_count
 from ._options import Duration, Terms, fields
 from ._os import system
 from ._pool import Pool, own_agent
@@ -69,7 +69,14 @@ class Locks:
         kind: Message = {"names": unique} if shared is None else {"names": unique, "shared": shared}
         return Lock(self._scope, ", ".join(map(str, unique)), kind, terms)
 
-    def pool(self, name: str, members: Iterable[str | int], **terms: Unpack[Terms]) -> Lock:
+    def pool(
+        self,
+        name: str,
+        members: Iterable[str | int],
+        *,
+        count: int | None = None,
+        **terms: Unpack[Terms],
+    ) -> Lock:
         """Make a lock that takes any one of 1 to 4,096 members. `held.member` says which.
 
         A member is the mutex `NAME:MEMBER`, to which the options apply. A pool is not re-entrant:
@@ -77,10 +84,17 @@ class Locks:
 
             with locks.pool("gpu", range(4)) as held:
                 train(device=int(held.member))
+
+        With `count`, it takes that many members at once, and holds none while it waits. The hold
+        is then like that of `lock_all`, and `held.members` says which members it has.
         """
         if terms.get("reentrant"):
             raise InvalidRequest("a pool cannot be re-entrant: each acquire takes another member")
-        return Lock(self._scope, name, {"name": name, "members": unique_members(members)}, terms)
+
+        kind: Message = {"name": name, "members": unique_members(members)}
+        if count is not None:
+            kind["count"] = valid_count(count, len(kind["members"]))
+        return Lock(self._scope, name, kind, terms)
 
     def election(self, name: str, **terms: Unpack[Terms]) -> Election:
         """Make a lock whose holder leads, and is known to the others."""

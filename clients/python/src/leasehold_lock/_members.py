@@ -38,14 +38,23 @@ def _text_of(member: object) -> str:
     raise InvalidRequest(f"a member must be a string or an integer, got {member!r}")
 
 
+def valid_count(count: object, size: int) -> int:
+    """Return how many members to take of a pool with this size."""
+    if isinstance(count, Integral) and not isinstance(count, bool) and 1 <= int(count) <= size:
+        return int(count)
+    raise InvalidRequest(f"invalid count {count!r}: expected 1 to {size}, the size of the pool")
+
+
 def full_name(pool: str, member: str) -> str:
     """Return the name of a member's mutex."""
     # Unlike an f-string, this takes the value of a string enum, as the request does.
     return ":".join((pool, member))
 
 
-def granted_name(pool: str, grant: Message) -> str:
-    """Return the name of the mutex that was granted, or raise if that is no member (rule 17)."""
-    if "member" not in grant:
+def granted_name(request: Message, grant: Message) -> str:
+    """Return the name of the mutex or set that was granted, or raise without a member (rule 17)."""
+    if ("members" if "count" in request else "member") not in grant:
         raise too_old("its grant names no member of the pool")
-    return full_name(pool, grant["member"])
+
+    members = grant.get("members") or [grant["member"]]
+    return ", ".join(full_name(request["name"], member) for member in members)
