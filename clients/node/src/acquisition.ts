@@ -103,7 +103,8 @@ export class Acquisition {
           response = await this.#attempt(hold, connection);
           const isGrant = response.token !== undefined;
           // An agent that has ignored `members` has locked the pool's name, which protects no member.
-          if (isGrant && this.#target.spec.members && hold.member === undefined) {
+          const { members, count } = this.#target.spec;
+          if (isGrant && members && (count ? hold.members : hold.member) === undefined) {
             throw protocol.tooOld("its grant names no member of the pool");
           }
           if (isGrant && hold.needsConfirmation && !this.#cancelled) {

@@ -27,10 +27,13 @@ export interface LockInfo {
   waiters: ClaimInfo[];
   /** How many permits the holders share; `null` for a mutex or a free lock. */
   permits: number | null;
+  /** The number of members. Only a pool with waiters has it, in the result of `list`. */
+  poolSize?: number;
 }
 
 /** @internal */
-export interface WireLock extends Omit<LockInfo, "holders" | "waiters"> {
+export interface WireLock extends Omit<LockInfo, "holders" | "waiters" | "poolSize"> {
+  pool_size?: number;
   holders: WireClaim[];
   waiters: WireClaim[];
 }
@@ -43,8 +46,9 @@ export interface WireClaim extends Omit<ClaimInfo, "token" | "since" | "leaseLef
 }
 
 /** @internal */
-export function readLock({ name, holders, waiters, permits }: WireLock): LockInfo {
-  return { name, holders: holders.map(readClaim), waiters: waiters.map(readClaim), permits };
+export function readLock({ name, holders, waiters, permits, pool_size }: WireLock): LockInfo {
+  const lock = { name, holders: holders.map(readClaim), waiters: waiters.map(readClaim), permits };
+  return pool_size ? { ...lock, poolSize: pool_size } : lock;
 }
 
 function readClaim({ token, since_ms, lease_left_ms, ...rest }: WireClaim): ClaimInfo {

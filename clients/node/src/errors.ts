@@ -11,17 +11,21 @@ export class BusyError extends LockError {
     /** The name of the lock. It is empty for `resume`. */
     readonly lock: string,
     poolSize?: number,
+    count = 1,
   ) {
-    super(busyMessage(lock, poolSize));
+    super(busyMessage(lock, poolSize, count));
   }
 }
 
-function busyMessage(lock: string, poolSize: number | undefined): string {
+function busyMessage(lock: string, poolSize: number | undefined, count: number): string {
   if (!lock) return "another worker has resumed this ticket";
 
   const name = JSON.stringify(lock);
-  if (poolSize) return `no member of the pool ${name} (size ${poolSize}) was free during the wait`;
-  return `the lock ${name} was held by others until the timeout`;
+  if (!poolSize) return `the lock ${name} was held by others until the timeout`;
+
+  const pool = `the pool ${name} (size ${poolSize})`;
+  if (count > 1) return `fewer than ${count} members of ${pool} were free during the wait`;
+  return `no member of ${pool} was free during the wait`;
 }
 
 /** Why a lock is no longer held. Later releases may add values. */

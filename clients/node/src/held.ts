@@ -7,8 +7,10 @@ import type { Database, ExecuteSql, SqlConnection } from "./transaction.js";
 /** A lock that was granted. It is renewed until it is released or lost, or the process exits. */
 export interface Held extends AsyncDisposable {
   readonly name: string;
-  /** The member that a pool has granted; `undefined` for other locks, and after `resume`. */
+  /** The member that a pool without `count` has granted; else `undefined`, as after `resume`. */
   readonly member?: string | undefined;
+  /** The members that a pool with `count` has granted, sorted as text; else `undefined`. */
+  readonly members?: readonly string[] | undefined;
   /**
    * The fencing token, which is larger than that of every earlier grant. Store it with each write,
    * and reject writes with a smaller one.
@@ -91,4 +93,9 @@ export interface Held extends AsyncDisposable {
 /** The member of a pool that was granted. Its `name` is `POOL:MEMBER`. */
 export interface HeldMember extends Held {
   readonly member: string;
+}
+
+/** The members of a pool that were granted together. `tokens` has their full names. */
+export interface HeldMembers extends Held {
+  readonly members: readonly string[];
 }

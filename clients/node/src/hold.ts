@@ -39,6 +39,7 @@ export class Hold implements Held, Subscriber {
   tokens: Record<string, bigint> = {};
   claim = "";
   member: string | undefined;
+  members: readonly string[] | undefined;
   /** Passes the events of this hold to the listener, if the client has one. */
   report: Report | undefined;
   /**
@@ -116,6 +117,8 @@ export class Hold implements Held, Subscriber {
     this.name ||= nameOfSet(grant.names ?? [grant.name ?? ""]);
     this.member = grant.member;
     if (this.#spec.members && grant.member !== undefined) this.name += `:${grant.member}`;
+    this.members = grant.members;
+    if (grant.members) this.name = nameOfSet(grant.members.map((each) => `${this.name}:${each}`));
     this.claim = grant.claim ?? "";
     this.#claims = grant.claims;
     if (grant.tokens) this.tokens = parseTokens(grant.tokens);

@@ -14,7 +14,7 @@ export {
   type LossReason,
 } from "./errors.js";
 export { FENCE_TABLE, type FencedValue, type RedisClient } from "./fence.js";
-export type { Held, HeldMember } from "./held.js";
+export type { Held, HeldMember, HeldMembers } from "./held.js";
 export type { Attempt, FailureCause, LockListener } from "./listener.js";
 export type { Election, Lock, Work } from "./lock.js";
 export { connect, type Locks } from "./locks.js";

@@ -25,7 +25,7 @@ export type FailureCause =
 export interface Attempt {
   /**
    * The name of each lock. For `resume`, the names and the kind are known only from the grant. For a
-   * pool, it is the pool's name until the grant, and then the member's full name.
+   * pool, it is the pool's name until the grant, and then the full name of each member.
    */
   readonly names: readonly string[];
   readonly kind?: "mutex" | "semaphore" | "read" | "write";
@@ -112,6 +112,7 @@ export class Report {
   grant(hold: Grant, source: Source, response: Message): void {
     if (!this.#attempt.kind) this.#describe(response);
     if (response.member !== undefined) this.#attempt.names = [hold.name];
+    if (response.members) this.#attempt.names = Object.keys(response.tokens ?? {});
     this.#attempt.token = hold.token;
     holds.set(this, { hold, source });
     this.#endWait("granted");

@@ -75,7 +75,7 @@ export class Lock<H extends Held = Held> {
   }
 
   readonly #busy = (): never => {
-    throw new BusyError(this.name, this.#target.spec.members?.length);
+    throw new BusyError(this.name, this.#target.spec.members?.length, this.#target.spec.count);
   };
 }
 

@@ -3,9 +3,18 @@
 import type { Target } from "./acquisition.js";
 import { readLock, type LockInfo, type WireLock } from "./claims.js";
 import { InvalidRequestError } from "./errors.js";
-import type { Held, HeldMember } from "./held.js";
+import type { Held, HeldMember, HeldMembers } from "./held.js";
 import { Election, Lock, perform, type Work } from "./lock.js";
-import { count, flag, invalid, membersOf, object, settingsOf, text } from "./options.js";
+import {
+  count,
+  flag,
+  invalid,
+  memberCountOf,
+  membersOf,
+  object,
+  settingsOf,
+  text,
+} from "./options.js";
 import type { ConnectOptions, LockOptions, ResumeOptions } from "./options.js";
 import * as protocol from "./protocol.js";
 import { encodeSpec, nameOfSet, type LockSpec } from "./protocol.js";
@@ -128,16 +137,30 @@ export class Locks implements AsyncDisposable {
   }
 
   /**
-   * Returns a lock that takes any one of 1 to 4,096 `members`. The hold's `member` says which.
+   * Returns a lock that takes `count` of 1 to 4,096 `members` at once, and holds none while it waits.
    *
-   * A member is the mutex `NAME:MEMBER`, to which the options apply. Each acquire takes another one.
+   * The hold is like that of {@link lockAll}, and its `members` says which members it has.
    */
   pool(
     name: string,
     members: Iterable<string | number>,
-    options: LockOptions = {},
-  ): Lock<HeldMember> {
-    return new Lock(this.#session, target(name, { members: membersOf(members) }), options);
+    options: LockOptions & { count: number },
+  ): Lock<HeldMembers>;
+  /**
+   * Returns a lock that takes any one of 1 to 4,096 `members`. The hold's `member` says which.
+   *
+   * A member is the mutex `NAME:MEMBER`, to which the options apply. Each acquire takes another one.
+   */
+  pool(name: string, members: Iterable<string | number>, options?: LockOptions): Lock<HeldMember>;
+  pool(
+    name: string,
+    members: Iterable<string | number>,
+    options: LockOptions & { count?: number } = {},
+  ): Lock {
+    const { count: wanted, ...rest } = object(options);
+    const unique = membersOf(members);
+    const kind = { members: unique, count: memberCountOf(wanted, unique.length) };
+    return new Lock(this.#session, target(name, kind), rest);
   }
 
   /** Returns a lock whose holder is the leader. */
@@ -188,7 +211,10 @@ export class Locks implements AsyncDisposable {
   }
 }
 
-function target(name: string, kind?: Pick<LockSpec, "members" | "permits" | "shared">): Target {
+function target(
+  name: string,
+  kind?: Pick<LockSpec, "members" | "count" | "permits" | "shared">,
+): Target {
   const spec = { name: lockName(name), ...kind };
   return { name, first: name, spec, encodedSpec: encodeSpec(spec) };
 }

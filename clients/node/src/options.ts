@@ -114,6 +114,14 @@ export function membersOf(members: Iterable<unknown>): string[] {
   return [...unique];
 }
 
+/** @internal Validates how many members to take of a pool with this size. */
+export function memberCountOf(value: unknown, size: number): number | undefined {
+  if (value === undefined) return undefined;
+  if (typeof value === "number" && Number.isInteger(value) && value >= 1 && value <= size)
+    return value;
+  throw invalid("count", `1 to ${size}, the size of the pool`, value);
+}
+
 /** @internal Where the agent is, and the fields of its `hello`. */
 export interface Settings {
   socket: string | undefined;

@@ -33,6 +33,7 @@ export interface Message {
   names?: string[];
   members?: string[];
   member?: string;
+  count?: number | undefined;
   permits?: [number, number];
   shared?: boolean;
   min_hold_ms?: number;
@@ -50,7 +51,7 @@ export interface Message {
 }
 
 /** The names and the kind of a lock, a set or a pool, in an `acquire` or the response to a `resume`. */
-export type LockSpec = Pick<Message, "name" | "names" | "members" | "permits" | "shared">;
+export type LockSpec = Pick<Message, "name" | "names" | "members" | "count" | "permits" | "shared">;
 
 /** The validated options of an `acquire`. */
 export interface WireOptions {
@@ -98,11 +99,12 @@ export function credentialsRequest(credentials?: { user?: string; password: stri
 }
 
 /** Encodes the part of an `acquire` that is the same for each use of a lock. */
-export function encodeSpec({ name, names, members, permits, shared }: LockSpec): string {
+export function encodeSpec({ name, names, members, count, permits, shared }: LockSpec): string {
   return (
     field("name", name) +
     field("names", names) +
     field("members", members) +
+    field("count", count) +
     field("permits", permits) +
     field("shared", shared)
   );
