@@ -162,7 +162,7 @@ func (a *acquisition) attempt(ctx context.Context) (*Hold, error) {
 	}
 
 	if a.request.Members != nil {
-		if err := hold.nameAfterMember(reply); err != nil {
+		if err := hold.nameAfterMember(&a.request, reply); err != nil {
 			a.release(hold)
 			return nil, err
 		}
@@ -175,6 +175,10 @@ func (a *acquisition) prepareRetry(ctx context.Context, conn *connection, sent t
 	if reply.isDisconnect {
 		hasResponded := conn.lines.Load() > 0
 		return a.backOff(ctx, reply.err, hasResponded)
+	}
+
+	if reply.Code == codeUnknownField && a.request.Members != nil {
+		return errorf(errors.ErrUnsupported, "the agent is older than this client: upgrade the agent (%s)", reply.Message)
 	}
 
 	// The grant was lost before the agent could report it.
@@ -348,6 +352,9 @@ func (a *acquisition) backOff(ctx context.Context, err error, hasResponded bool)
 
 func (a *acquisition) busy() error {
 	names := a.request.names()
+	if count := a.request.Count; count > 1 {
+		return errorf(ErrBusy, "fewer than %d members of the pool %q (size %d) are free", count, names[0], len(a.request.Members))
+	}
 	if size := len(a.request.Members); size > 0 {
 		return errorf(ErrBusy, "no member of the pool %q (size %d) is free", names[0], size)
 	}

@@ -42,3 +42,15 @@ func TestCodeOfAnErrorDecidesAndNotItsText(t *testing.T) {
 		})
 	}
 }
+
+func TestAgentThatRejectsOrIgnoresCountIsTooOld(t *testing.T) {
+	t.Parallel()
+	rejecting := rejectingClient(t, `"message":"reworded","code":"unknown_field","field":"count"`)
+
+	for _, client := range []*leasehold.Client{rejecting, grantingClient(t, "2")} {
+		_, err := client.Pool(t.Context(), "gpu", []string{"a", "b"}, leasehold.WithCount(2))
+
+		wantError(t, err, errors.ErrUnsupported)
+		wantText(t, err.Error(), "upgrade the agent")
+	}
+}

@@ -81,14 +81,15 @@ func newHold(ctx context.Context, client *Client, conn *connection, req *request
 }
 
 // Name returns the name of the lock. After [Client.LockAll], it is the first name given, and after
-// [Client.Pool] the member's full name.
+// [Client.Pool] the full name of the first member.
 func (h *Hold) Name() string { return h.name }
 
 // Token returns the fencing token, which is larger than that of every earlier grant of the lock.
 // Store it with each write, and reject writes with a smaller one.
 func (h *Hold) Token() uint64 { return h.grant.Token }
 
-// Tokens returns the fencing token of each name given to [Client.LockAll].
+// Tokens returns the fencing token of each name given to [Client.LockAll], or of each member
+// of a pool by its full name.
 func (h *Hold) Tokens() map[string]uint64 {
 	tokens := map[string]uint64{h.name: h.Token()}
 	for name, token := range h.grant.Tokens {

@@ -12,6 +12,8 @@ type LockInfo struct {
 	Holders []ClaimInfo
 	Waiters []ClaimInfo // in queue order
 	Permits int         // the capacity: 65536 for a read-write lock, 0 for a mutex or a free lock
+	// PoolSize is the number of members if this is a pool with waiters in [Client.List], and otherwise 0.
+	PoolSize int
 }
 
 // ClaimInfo describes a holder or a waiter. A field is zero if the store does not know it. On Redis,
@@ -34,6 +36,7 @@ type wireLock struct {
 	Name             string
 	Holders, Waiters []wireClaim
 	Permits          int
+	PoolSize         int `json:"pool_size"`
 }
 
 type wireClaim struct {
@@ -51,7 +54,7 @@ func (w wireLock) info() LockInfo {
 		}
 		return infos
 	}
-	return LockInfo{w.Name, convert(w.Holders), convert(w.Waiters), w.Permits}
+	return LockInfo{w.Name, convert(w.Holders), convert(w.Waiters), w.Permits, w.PoolSize}
 }
 
 // List returns every lock that has a holder or a waiter, sorted by name. On Redis, a lock may

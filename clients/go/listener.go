@@ -27,7 +27,7 @@ type Listener interface {
 // An Attempt describes one acquire or [Client.Resume], and the hold that it becomes.
 type Attempt struct {
 	// Names must not be modified. For Resume, Names and Kind are empty until the grant. For a pool,
-	// Names has the pool's name until the grant, and then the member's full name.
+	// Names has the pool's name until the grant, and then the full name of each member.
 	Names []string
 	// Kind is "mutex", "semaphore", "read" or "write".
 	Kind string
@@ -83,7 +83,7 @@ func (c *Client) reported(ctx context.Context, req *request, isNonBlocking bool,
 		}
 	}
 	if req.Members != nil {
-		r.attempt.Names = []string{hold.Name()}
+		r.attempt.Names = grantedNames(req, hold.grant)
 	}
 	r.attempt.Outcome = "granted"
 	r.attempt.Token = hold.Token()

@@ -132,6 +132,19 @@ func WithPermits(permits int) Option {
 	}
 }
 
+// WithCount makes [Client.Pool] take this many members at once, from 1 to the size of the pool. It
+// holds none while it waits. The hold is like that of [Client.LockAll]; see [Hold.Members].
+func WithCount(count int) Option {
+	return func(a *acquisition) {
+		if size := len(a.request.Members); size == 0 {
+			a.invalid = errorf(ErrInvalid, "WithCount applies only to Pool")
+		} else if count < 1 || count > size {
+			a.invalid = errorf(ErrInvalid, "invalid count %d: expected 1 to %d, the size of the pool", count, size)
+		}
+		a.request.Count = count
+	}
+}
+
 // WithShared makes [Client.LockAll] take read locks (true) or write locks (false).
 func WithShared(shared bool) Option {
 	return func(a *acquisition) {

@@ -4,6 +4,8 @@ package leasehold_test
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -85,4 +87,86 @@ func TestInvalidPoolIsRejected(t *testing.T) {
 	}
 
 	granted(t)(client.Pool(ctx, "gpu", many[:4096]))
+}
+
+func TestSeveralMembersAreGrantedTogetherOrNotAtAll(t *testing.T) {
+	ctx, client, rival := twoClients(t)
+	members := []string{"c", "b", "a"}
+	mutex := granted(t)(rival.Lock(ctx, "gpu:a"))
+
+	hold := granted(t)(client.Pool(ctx, "gpu", members, leasehold.WithCount(2)))
+	wantError(t, mutex.Release(), nil)
+	busy := errorOf(client.Pool(ctx, "gpu", members, leasehold.WithCount(2), noWait))
+	rest := granted(t)(client.Pool(ctx, "gpu", members, leasehold.WithCount(1), leasehold.WithTimeout(testkit.Limit)))
+
+	wantEqual(t, strings.Join(hold.Members(), ","), "b,c")
+	wantEqual(t, hold.Member(), "")
+	wantEqual(t, hold.Name(), "gpu:b")
+	wantEqual(t, len(hold.Tokens()), 2)
+	wantError(t, busy, leasehold.ErrBusy)
+	wantText(t, busy.Error(), `fewer than 2 members of the pool "gpu" (size 3)`)
+	wantEqual(t, strings.Join(rest.Members(), ","), "a")
+}
+
+func TestInvalidCountIsRejected(t *testing.T) {
+	ctx, client, _ := twoClients(t)
+
+	for _, count := range []int{-1, 0, 3} {
+		wantError(t, errorOf(client.Pool(ctx, "gpu", []string{"a", "b", "a"}, leasehold.WithCount(count))), leasehold.ErrInvalid)
+	}
+	wantError(t, errorOf(client.Lock(ctx, "gpu", leasehold.WithCount(1))), leasehold.ErrInvalid)
+}
+
+func TestEachOfSeveralMembersHasItsFence(t *testing.T) {
+	ctx, client, _ := twoClients(t)
+	hold := granted(t)(client.Pool(ctx, "gpu", []string{"a", "b"}, leasehold.WithCount(2)))
+	value := hold.FenceValue(echoToken, "stock")
+
+	for _, name := range []string{"gpu:a", "gpu:b"} {
+		wantEqual(t, must(value.ForLock(name).Get(ctx)), strconv.FormatUint(hold.Tokens()[name], 10))
+	}
+	wantError(t, errorOf(value.Get(ctx)), leasehold.ErrInvalid)
+}
+
+func TestTicketResumesSeveralMembers(t *testing.T) {
+	ctx, client, worker := twoClients(t)
+	members := []string{"a", "b"}
+	first := granted(t)(client.Pool(ctx, "gpu", members, leasehold.WithCount(2)))
+
+	ticket := must(first.Detach(ctx, time.Hour))
+
+	wantError(t, errorOf(worker.Pool(ctx, "gpu", members, noWait)), leasehold.ErrBusy)
+	hold := granted(t)(worker.Resume(ctx, ticket))
+	wantEqual(t, hold.Name(), first.Name())
+	wantEqual(t, maps.Equal(hold.Tokens(), first.Tokens()), true)
+	wantError(t, hold.Release(), nil)
+	granted(t)(client.Pool(ctx, "gpu", members, leasehold.WithCount(2), noWait))
+}
+
+func TestListenerSeesTheLossOfSeveralMembers(t *testing.T) {
+	t.Parallel()
+	events := make(channelListener, 8)
+	client := connect(t, testkit.NewRedis(t).URL(), leasehold.WithListener(events))
+	hold := granted(t)(client.Pool(t.Context(), "gpu", []string{"b", "a"}, leasehold.WithCount(2)))
+
+	must(client.Revoke(t.Context(), "gpu:b"))
+
+	wantLoss(t, hold, leasehold.ReasonRevoked)
+	for _, want := range []string{"granted gpu:a,gpu:b", "lost gpu:a,gpu:b"} {
+		event := receive(t, events)
+		wantEqual(t, event.Outcome+" "+strings.Join(event.Names, ","), want)
+	}
+}
+
+func TestListHasAPoolThatHasWaiters(t *testing.T) {
+	ctx, client, rival := twoClients(t)
+	granted(t)(rival.Lock(ctx, "gpu:a"))
+
+	go client.Pool(ctx, "gpu", []string{"a", "b"}, leasehold.WithCount(2))
+
+	testkit.Until(t, "the pool is listed", func() bool {
+		return slices.ContainsFunc(must(rival.List(ctx)), func(lock leasehold.LockInfo) bool {
+			return lock.Name == "gpu" && lock.PoolSize == 2 && len(lock.Holders) == 0 && len(lock.Waiters) == 1
+		})
+	})
 }

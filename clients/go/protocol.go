@@ -24,6 +24,7 @@ type request struct {
 	Name        *string  `json:"name,omitempty"`
 	Names       []string `json:"names,omitempty"`
 	Members     []string `json:"members,omitempty"`
+	Count       int      `json:"count,omitempty"`
 	Permits     any      `json:"permits,omitempty"` // two numbers for acquire, one for resize
 	Shared      *bool    `json:"shared,omitempty"`
 	Wait        *int64   `json:"wait_ms,omitempty"`
@@ -184,6 +185,7 @@ type response struct {
 	Claim      string                 `json:"claim"`
 	Claims     map[string]string      `json:"claims"`
 	Member     string                 `json:"member"`
+	Members    []string               `json:"members"`
 	Busy       bool                   `json:"busy"`
 	Overloaded bool                   `json:"overloaded"`
 	Warnings   []string               `json:"warnings"`

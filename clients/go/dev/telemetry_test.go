@@ -361,3 +361,40 @@ func TestTwoListenersOfOneProviderAddUp(t *testing.T) {
 
 	b.wantMetrics(map[string]float64{"grants_total": 2, "held": 2})
 }
+
+func TestPoolReportsItsWaitsWithAndWithoutACount(t *testing.T) {
+	b := newBackend(t, metric.NewManualReader())
+	members := []string{"a", "b"}
+	hold, err := b.Pool(t.Context(), "gpu", members, leasehold.WithCount(2))
+	ok(t, err)
+	isListed := func() bool {
+		locks, _ := b.List(t.Context())
+		return slices.ContainsFunc(locks, func(lock leasehold.LockInfo) bool { return lock.PoolSize > 0 })
+	}
+
+	for _, opts := range [][]leasehold.Option{nil, {leasehold.WithCount(2)}} {
+		testkit.Until(t, "the pool has no waiter", func() bool { return !isListed() })
+		ctx, cancel := context.WithCancel(t.Context())
+		done := make(chan struct{})
+		go func() {
+			defer close(done)
+			b.Pool(ctx, "gpu", members, opts...)
+		}()
+		testkit.Until(t, "the pool has a waiter", isListed)
+		b.wantMetrics(map[string]float64{"waiting": 1})
+		cancel()
+		<-done
+
+		for _, timeout := range []time.Duration{0, 200 * time.Millisecond} {
+			b.Pool(t.Context(), "gpu", members, append(opts, leasehold.WithTimeout(timeout))...)
+		}
+	}
+	ok(t, hold.Release())
+
+	failures := []string{"gpu cancelled", "gpu held", "gpu timeout"}
+	b.want("leasehold.acquire", values("leasehold.lock.name", "leasehold.lock.count", "leasehold.outcome"),
+		slices.Concat([]string{"gpu:a 2 granted"}, failures, failures)...)
+	b.wantMetrics(map[string]float64{
+		"waiting": 0, "failures_total cause=cancelled": 2, "failures_total cause=held": 2, "failures_total cause=timeout": 2,
+	})
+}
