@@ -46,6 +46,9 @@ final class Acquisition {
   /** The number of members if {@code name} is a pool, and otherwise 0. */
   private final int poolSize;
 
+  /** How many members of the pool to acquire as a set, or 0 for a single lock. */
+  private final int count;
+
   private final String request;
   private final LockOptions options;
   private final long began = Clock.now();
@@ -80,15 +83,21 @@ final class Acquisition {
   private long reconnectDelay = 25 * Clock.MILLISECOND;
 
   Acquisition(Client client, String name, LockOptions options) {
-    this(client, List.of(name), 0, Protocol.acquire(name, options), options);
+    this(client, List.of(name), 0, 0, Protocol.acquire(name, options), options);
   }
 
   private Acquisition(
-      Client client, List<String> names, int poolSize, String request, LockOptions options) {
+      Client client,
+      List<String> names,
+      int poolSize,
+      int count,
+      String request,
+      LockOptions options) {
     this.client = client;
     this.names = names;
     this.name = names.get(0);
     this.poolSize = poolSize;
+    this.count = count;
     this.request = request;
     this.options = options;
     this.deadline = Clock.after(began, options.timeoutNanos());
@@ -101,6 +110,7 @@ final class Acquisition {
     this.names = earlier.names;
     this.name = earlier.name;
     this.poolSize = earlier.poolSize;
+    this.count = earlier.count;
     this.request = earlier.request;
     this.options = earlier.options;
     this.deadline = earlier.deadline;
@@ -117,12 +127,13 @@ final class Acquisition {
     if (names.isEmpty()) {
       throw new IllegalArgumentException("at least one name is required");
     }
-    return new Acquisition(client, names, 0, Protocol.acquireAll(names, options), options);
+    return new Acquisition(client, names, 0, 0, Protocol.acquireAll(names, options), options);
   }
 
-  static Acquisition ofAny(Client client, String pool, List<String> members, LockOptions options) {
-    String request = Protocol.acquireAny(pool, members, options);
-    return new Acquisition(client, List.of(pool), members.size(), request, options);
+  static Acquisition ofAny(
+      Client client, String pool, List<String> members, int count, LockOptions options) {
+    String request = Protocol.acquireAny(pool, members, count, options);
+    return new Acquisition(client, List.of(pool), members.size(), count, request, options);
   }
 
   /** Waits for the hold, calls {@code work}, and releases the hold however the work ends. */
@@ -265,9 +276,12 @@ final class Acquisition {
   LockBusyException busy() {
     long waited = Clock.millis(options.timeoutNanos());
     if (poolSize > 0) {
-      return new LockBusyException(
-          "no member of the pool \"%s\" (size %s) was free%s"
-              .formatted(name, poolSize, waited > 0 ? " within " + waited + " ms" : ""));
+      String pool = "the pool \"%s\" (size %s)".formatted(name, poolSize);
+      String shortage =
+          count > 1
+              ? "fewer than " + count + " members of " + pool + " were free"
+              : "no member of " + pool + " was free";
+      return new LockBusyException(shortage + (waited > 0 ? " within " + waited + " ms" : ""));
     }
 
     return new LockBusyException(
@@ -344,7 +358,7 @@ final class Acquisition {
     } else if (response.isError()) {
       hold.cancel(); // a silent agent may still grant it
       onError(connection, response);
-    } else if (response.has("token") && poolSize > 0 && !response.has("member")) {
+    } else if (response.has("token") && poolSize > 0 && firstMember(response) == null) {
       // The agent has ignored the members, and locked the pool's own name.
       hold.cancel();
       result.completeExceptionally(
@@ -353,7 +367,7 @@ final class Acquisition {
     } else if (response.has("token")) {
       onStoreResponse(response);
       if (poolSize > 0) {
-        hold.rename(name + ":" + response.text("member"));
+        hold.rename(name + ":" + firstMember(response));
       }
       hold.onGrant(response, sent);
       if (hold.left() > MIN_TIME_LEFT) {
@@ -367,6 +381,11 @@ final class Acquisition {
       hold.unregister();
       result.complete(Optional.empty());
     }
+  }
+
+  private @Nullable String firstMember(Message response) {
+    Grant grant = new Grant(response);
+    return count == 0 ? grant.member() : grant.members().stream().findFirst().orElse(null);
   }
 
   private void onStoreResponse(Message response) {

@@ -4,6 +4,7 @@ import java.time.Duration;
 import java.time.Instant;
 import java.time.temporal.ChronoUnit;
 import java.util.ArrayDeque;
+import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
@@ -441,6 +442,11 @@ final class AgentHold implements Hold {
   @Override
   public Optional<String> member() {
     return Optional.ofNullable(grant.member());
+  }
+
+  @Override
+  public List<String> members() {
+    return grant.members();
   }
 
   @Override

@@ -1,6 +1,7 @@
 package dev.leasehold;
 
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import org.jspecify.annotations.Nullable;
 
@@ -49,6 +50,10 @@ record Grant(Message response) {
 
   @Nullable String member() {
     return response.text("member");
+  }
+
+  List<String> members() {
+    return response.list("members", String.class);
   }
 
   /** Identifies the worker's mutex of a resumed hold. */

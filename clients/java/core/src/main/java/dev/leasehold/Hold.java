@@ -3,6 +3,7 @@ package dev.leasehold;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
+import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
@@ -19,11 +20,19 @@ public interface Hold extends AutoCloseable {
   String name();
 
   /**
-   * Returns the member if a {@link LockPool} granted this hold, and otherwise nothing. A resumed
+   * Returns the member if a {@link LockPool} granted a single one, and otherwise nothing. A resumed
    * hold has only the member's full {@link #name}.
    */
   default Optional<String> member() {
     return Optional.empty();
+  }
+
+  /**
+   * Returns the members that {@link LockPool#several} has granted, sorted as text. The list is
+   * empty for other locks, and for a resumed hold, whose {@link #tokens} have the full names.
+   */
+  default List<String> members() {
+    return List.of();
   }
 
   /** Returns the fencing token, which is larger than that of every earlier grant of this lock. */

@@ -23,7 +23,7 @@ public final class LockAttempt {
 
   /**
    * Returns the name of each lock. For {@code resume}, the list is empty until the grant. For a
-   * pool, it has the pool's name until the grant, and then the member's full name.
+   * pool, it has the pool's name until the grant, and then the full name of each member.
    */
   public List<String> names() {
     return names;

@@ -11,7 +11,7 @@ import java.time.Duration;
  * logged.
  *
  * <p>An attempt on a {@link LockPool} has the pool's name. From its grant on, the events have the
- * member's full name.
+ * member's full name; of several members, the first.
  *
  * <p>The methods that take a {@link LockAttempt} report the same events in more detail, and also
  * report a {@code resume} that fails.

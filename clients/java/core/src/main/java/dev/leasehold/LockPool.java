@@ -29,12 +29,24 @@ public final class LockPool {
   private final List<String> members;
   private final LockOptions options;
 
+  /** How many members an acquire takes as a set, or 0 for a single member. */
+  private final int count;
+
   LockPool(Client client, String name, Collection<String> members, LockOptions options) {
     this.client = client;
     this.name = name;
     this.members = List.copyOf(new LinkedHashSet<>(members));
     this.options = options.withoutKind();
+    this.count = 0;
     requireSize(this.members.size());
+  }
+
+  private LockPool(LockPool pool, int count) {
+    this.client = pool.client;
+    this.name = pool.name;
+    this.members = pool.members;
+    this.options = pool.options;
+    this.count = count;
   }
 
   static void requireSize(int size) {
@@ -51,6 +63,25 @@ public final class LockPool {
   /** Returns the members, without duplicates. */
   public List<String> getMembers() {
     return members;
+  }
+
+  /**
+   * Returns a view of this pool in which each acquire takes {@code count} members at once. It holds
+   * none while it waits, so it cannot deadlock. The hold is that of a set of locks, and {@link
+   * Hold#members} says which.
+   *
+   * @throws IllegalArgumentException unless {@code count} is from 1 to the number of members
+   */
+  public LockPool several(int count) {
+    if (count < 1 || count > members.size()) {
+      throw new IllegalArgumentException(
+          "invalid count "
+              + count
+              + ": expected 1 to "
+              + members.size()
+              + ", the size of the pool");
+    }
+    return new LockPool(this, count);
   }
 
   /**
@@ -108,7 +139,7 @@ public final class LockPool {
   }
 
   private Acquisition newWait(LockOptions waitOptions) {
-    return Acquisition.ofAny(client, name, members, waitOptions);
+    return Acquisition.ofAny(client, name, members, count, waitOptions);
   }
 
   @Override

@@ -66,10 +66,11 @@ final class Protocol {
     return "\"do\":\"acquire\"" + texts("names", names) + lockOptions(options);
   }
 
-  static String acquireAny(String pool, List<String> members, LockOptions options) {
+  static String acquireAny(String pool, List<String> members, int count, LockOptions options) {
     return "\"do\":\"acquire\""
         + text("name", pool)
         + texts("members", members)
+        + (count > 0 ? ",\"count\":" + count : "")
         + lockOptions(options);
   }
 

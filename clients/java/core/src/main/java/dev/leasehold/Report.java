@@ -66,6 +66,9 @@ final class Report {
   void grant(Hold hold) {
     if (hold.member().isPresent()) {
       attempt.names = List.of(hold.name());
+    } else if (!hold.members().isEmpty()) {
+      String pool = name();
+      attempt.names = hold.members().stream().map(member -> pool + ":" + member).toList();
     }
     attempt.hold = hold;
     if (endWait("granted")) {

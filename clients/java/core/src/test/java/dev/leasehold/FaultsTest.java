@@ -153,6 +153,34 @@ class FaultsTest extends Fixture {
   }
 
   @Test
+  void anAgentThatDoesNotKnowCountIsTooOld() throws Exception {
+    Leasehold locks =
+        scriptedClient(
+            """
+            sed -u 's/"count"/"unknown"/' | '%s' "$@"
+            """
+                .formatted(PROGRAM));
+
+    assertThatThrownBy(locks.getPool(name, 2).several(2)::acquire)
+        .isInstanceOf(UnsupportedRequestException.class)
+        .hasMessageContaining("upgrade");
+  }
+
+  @Test
+  void aNewAgentFreesSeveralMembersOfAPool() throws Exception {
+    LockPool pool = tracedClient().getPool(name, 2, DEFAULTS.ttl(Duration.ofHours(1))).several(2);
+    Hold hold = pool.acquire();
+    long killed = agent();
+
+    Child.signal("KILL", killed);
+    result(lossOf(hold));
+    until(() -> ProcessHandle.of(killed).isEmpty());
+
+    assertThatThrownBy(hold::release).isInstanceOf(LockLostException.class);
+    assertThat(result(pool.acquireAsync()).members()).containsExactly("0", "1");
+  }
+
+  @Test
   void aNewAgentFreesTheMemberOfAPool() throws Exception {
     LockPool pool = tracedClient().getPool(name, 1, DEFAULTS.ttl(Duration.ofHours(1)));
     Hold hold = pool.acquire();

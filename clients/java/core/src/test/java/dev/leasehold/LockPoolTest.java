@@ -245,6 +245,118 @@ class LockPoolTest extends Fixture {
   }
 
   @Test
+  void severalMembersAreGrantedTogether() throws Exception {
+    LockPool pool = locks.getPool(name, 3, LIMITED).several(2);
+    Hold rival = locks.acquire(name + ":0");
+
+    Hold hold = pool.acquire();
+
+    assertThat(hold.members()).containsExactly("1", "2");
+    assertThat(hold.member()).isEmpty();
+    assertThat(hold.name()).isEqualTo(name + ":1");
+    assertThat(hold.tokens()).hasSize(2).containsEntry(hold.name(), hold.token());
+    assertThat(hold.fences()).containsOnlyKeys(name + ":1", name + ":2");
+    assertThat(rival.members()).isEmpty();
+    hold.release();
+    assertThat(result(pool.several(1).acquireAsync()).members()).hasSize(1);
+  }
+
+  @Test
+  void tooFewFreeMembersAreBusyAndStayFree() throws Exception {
+    LockPool pool = locks.getPool(name, 2, DEFAULTS.timeout(Duration.ZERO));
+    locks.acquire(name + ":0");
+
+    assertThatThrownBy(pool.several(2)::acquire)
+        .isInstanceOf(LockBusyException.class)
+        .hasMessage("fewer than 2 members of the pool \"%s\" (size 2) were free", name);
+
+    assertThat(locks.acquire(name + ":1", LIMITED).isHeld()).isTrue();
+  }
+
+  @Test
+  void anInvalidCountIsRejected() {
+    for (int count : new int[] {-1, 0, 3}) {
+      assertThatThrownBy(() -> locks.getPool(name, List.of("a", "b", "a")).several(count))
+          .isInstanceOf(IllegalArgumentException.class)
+          .hasMessageContaining("expected 1 to 2");
+    }
+  }
+
+  @Test
+  void aTicketResumesSeveralMembers() throws Exception {
+    LockPool pool = locks.getPool(name, 2);
+    Hold hold = pool.several(2).acquire();
+    Map<String, Fence> fences = hold.fences();
+
+    String ticket = hold.detach(Duration.ofHours(1));
+
+    assertThat(pool.tryAcquire()).isEmpty();
+    try (Hold resumed = client().resume(ticket)) {
+      assertThat(resumed.name()).isEqualTo(hold.name());
+      assertThat(resumed.fences()).hasSize(2).isEqualTo(fences);
+    }
+    assertThat(pool.several(2).tryAcquire()).isPresent();
+  }
+
+  @Test
+  void theLossOfOneMemberEndsTheSet() throws Exception {
+    List<String> ends = new CopyOnWriteArrayList<>();
+    locks.addListener(
+        new LockListener() {
+          @Override
+          public void onHoldEnded(LockAttempt attempt) {
+            ends.add(attempt.outcome() + " " + attempt.names());
+          }
+        });
+    Hold hold = locks.getPool(name, 2).several(2).acquire();
+
+    locks.getLock(name + ":1").forceUnlock();
+
+    assertThat(result(lossOf(hold)).reason()).isEqualTo(LossReason.REVOKED);
+    until(() -> !ends.isEmpty());
+    assertThat(ends).containsExactly("lost " + List.of(name + ":0", name + ":1"));
+  }
+
+  @Test
+  void aListenerSeesEachFailedWaitUnderThePoolsName() throws Exception {
+    locks.getPool(name, 2).several(2).acquire();
+    List<String> events = new CopyOnWriteArrayList<>();
+    locks.addListener(
+        new LockListener() {
+          @Override
+          public void onFailed(String lock, Failure failure, Duration waited) {
+            events.add(failure + " " + lock);
+          }
+        });
+    LockPool patient = locks.getPool(name, 2);
+    LockPool brief = locks.getPool(name, 2, DEFAULTS.timeout(Duration.ofMillis(200)));
+
+    for (boolean isSet : new boolean[] {false, true}) {
+      events.clear();
+      assertThat((isSet ? patient.several(2) : patient).tryAcquire()).isEmpty();
+      assertThat((isSet ? brief.several(2) : brief).tryAcquire()).isEmpty();
+      (isSet ? patient.several(2) : patient).acquireAsync().cancel(false);
+
+      assertThat(events).containsExactly("HELD " + name, "TIMEOUT " + name, "CANCELLED " + name);
+    }
+  }
+
+  @Test
+  void theListHasAPoolThatHasWaiters() throws Exception {
+    locks.acquire(name + ":0");
+
+    CompletableFuture<Hold> waiter = locks.getPool(name, 2).several(2).acquireAsync();
+
+    until(
+        () ->
+            locks.list().stream()
+                .filter(lock -> lock.name().equals(name) && lock.holders().isEmpty())
+                .anyMatch(lock -> lock.poolSize() == 2 && lock.waiters().size() == 1));
+    assertThat(locks.inspect(name + ":0").poolSize()).isZero();
+    waiter.cancel(false);
+  }
+
+  @Test
   void anInvalidPoolIsRejected() throws Exception {
     for (int size : new int[] {-1, 0, 4097, Integer.MAX_VALUE}) {
       assertThatThrownBy(() -> locks.getPool(name, size))

@@ -22,25 +22,25 @@ import java.util.function.Consumer;
  * The locks of one {@link Locked} method, which may come from several holds, as one hold.
  *
  * <p>There can be several if the method has several names, or re-enters a lock of an outer method.
- * The {@code members} are those holds, and {@code tokens} has only the method's own locks.
+ * The {@code parts} are those holds, and {@code tokens} has only the method's own locks.
  *
  * <p>If the method has only re-entered locks, {@code isReentered} is true, and a release leaves
  * them to the outer methods.
  */
 record HoldGroup(
-    List<String> names, List<Hold> members, Map<String, Long> tokens, boolean isReentered)
+    List<String> names, List<Hold> parts, Map<String, Long> tokens, boolean isReentered)
     implements Hold {
   /** Returns a hold for the names. For each of them, one of the candidates must have the lock. */
   static Hold of(List<String> names, List<Hold> candidates) {
     Set<String> wanted = new HashSet<>(names);
-    List<Hold> members = new ArrayList<>();
+    List<Hold> parts = new ArrayList<>();
     Map<String, Long> tokens = new HashMap<>();
 
     for (Hold candidate : candidates) {
       int known = tokens.size();
       tokensOf(candidate, wanted).forEach(tokens::putIfAbsent);
       if (tokens.size() > known) {
-        members.add(candidate);
+        parts.add(candidate);
       }
     }
     if (tokens.size() < wanted.size()) {
@@ -48,17 +48,17 @@ record HoldGroup(
     }
 
     // A single hold needs no wrapper if it also has the right name, and so the right token.
-    boolean isWhole = members.size() == 1 && members.get(0).name().equals(names.get(0));
+    boolean isWhole = parts.size() == 1 && parts.get(0).name().equals(names.get(0));
     return isWhole
-        ? members.get(0)
-        : new HoldGroup(names, members, Collections.unmodifiableMap(tokens), false);
+        ? parts.get(0)
+        : new HoldGroup(names, parts, Collections.unmodifiableMap(tokens), false);
   }
 
   /** Like {@link #of}, for a method whose locks all belong to outer methods. */
   static Hold reentered(List<String> names, List<Hold> outer) {
     Hold hold = of(names, outer);
-    List<Hold> members = hold instanceof HoldGroup group ? group.members() : List.of(hold);
-    return new HoldGroup(names, members, hold.tokens(), true);
+    List<Hold> parts = hold instanceof HoldGroup group ? group.parts() : List.of(hold);
+    return new HoldGroup(names, parts, hold.tokens(), true);
   }
 
   /** Returns the names whose lock none of the holds has. */
@@ -103,7 +103,7 @@ record HoldGroup(
   @Override
   public Map<String, Fence> fences() {
     Map<String, Fence> fences = new HashMap<>();
-    members.forEach(member -> member.fences().forEach(fences::putIfAbsent));
+    parts.forEach(part -> part.fences().forEach(fences::putIfAbsent));
 
     fences.keySet().retainAll(tokens.keySet());
     return Collections.unmodifiableMap(fences);
@@ -111,24 +111,24 @@ record HoldGroup(
 
   @Override
   public boolean isHeld() {
-    return members.stream().allMatch(Hold::isHeld);
+    return parts.stream().allMatch(Hold::isHeld);
   }
 
   @Override
   public Duration remaining() {
-    return members.stream().map(Hold::remaining).min(Comparator.naturalOrder()).orElseThrow();
+    return parts.stream().map(Hold::remaining).min(Comparator.naturalOrder()).orElseThrow();
   }
 
   @Override
   public void check() {
-    members.forEach(Hold::check);
+    parts.forEach(Hold::check);
   }
 
   @Override
   public void onLost(Consumer<? super LockLostException> callback) {
     AtomicBoolean isReported = new AtomicBoolean();
-    for (Hold member : members) {
-      member.onLost(
+    for (Hold part : parts) {
+      part.onLost(
           loss -> {
             if (!isReported.getAndSet(true)) {
               callback.accept(loss);
@@ -139,27 +139,27 @@ record HoldGroup(
 
   @Override
   public void extend(Duration lease) {
-    members.forEach(member -> member.extend(lease));
+    parts.forEach(part -> part.extend(lease));
   }
 
   @Override
   public void setMinHold(Duration minHold) {
-    members.forEach(member -> member.setMinHold(minHold));
+    parts.forEach(part -> part.setMinHold(minHold));
   }
 
-  /** The members stay held, since the methods that have acquired them release them. */
+  /** The parts stay held, since the methods that have acquired them release them. */
   @Override
   public void letExpire() {
     letExpireOnRelease();
   }
 
-  /** A member that is lost or has no lease must not cost the others their cooldown. */
+  /** A part that is lost or has no lease must not cost the others their cooldown. */
   @Override
   public void letExpireOnRelease() {
     List<RuntimeException> errors = new ArrayList<>();
-    for (Hold member : holdsOf(new HashSet<>(names))) {
+    for (Hold part : holdsOf(new HashSet<>(names))) {
       try {
-        member.letExpireOnRelease();
+        part.letExpireOnRelease();
       } catch (RuntimeException e) {
         errors.add(e);
       }
@@ -171,14 +171,14 @@ record HoldGroup(
     }
   }
 
-  /** A member may be an outer method's group, which has further locks. */
+  /** A part may be an outer method's group, which has further locks. */
   private List<Hold> holdsOf(Set<String> wanted) {
     List<Hold> holds = new ArrayList<>();
-    for (Hold member : members) {
-      if (member instanceof HoldGroup group) {
+    for (Hold part : parts) {
+      if (part instanceof HoldGroup group) {
         holds.addAll(group.holdsOf(wanted));
-      } else if (!tokensOf(member, wanted).isEmpty()) {
-        holds.add(member);
+      } else if (!tokensOf(part, wanted).isEmpty()) {
+        holds.add(part);
       }
     }
     return holds;

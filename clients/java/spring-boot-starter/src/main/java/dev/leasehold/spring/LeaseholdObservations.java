@@ -79,13 +79,13 @@ public final class LeaseholdObservations implements LockListener {
     return scope == null ? () -> {} : scope::close;
   }
 
-  /** Returns the observation of a hold, or of the first member of a group that has one. */
+  /** Returns the observation of a hold, or of the first part of a group that has one. */
   static @Nullable Observation of(@Nullable Hold hold) {
     if (hold == null || HOLDS.isEmpty()) {
       return null;
     }
-    for (Hold member : hold instanceof HoldGroup group ? group.members() : List.of(hold)) {
-      Observation observation = member instanceof HoldGroup ? of(member) : HOLDS.get(member);
+    for (Hold part : hold instanceof HoldGroup group ? group.parts() : List.of(hold)) {
+      Observation observation = part instanceof HoldGroup ? of(part) : HOLDS.get(part);
       if (observation != null) {
         return observation;
       }

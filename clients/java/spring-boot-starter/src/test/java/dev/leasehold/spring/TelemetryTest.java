@@ -11,6 +11,7 @@ import dev.leasehold.LockBusyException;
 import dev.leasehold.LockListener;
 import dev.leasehold.LockLostException;
 import dev.leasehold.LockOptions;
+import dev.leasehold.LockPool;
 import io.micrometer.observation.Observation;
 import io.micrometer.observation.ObservationHandler;
 import io.micrometer.observation.ObservationRegistry;
@@ -293,6 +294,39 @@ class TelemetryTest {
       assertThat(app.parents("work")).containsExactly(HOLD);
       assertThat(app.scrape())
           .contains("leasehold_attempts_total 2.0", "leasehold_grants_total 2.0");
+    }
+  }
+
+  @Test
+  void aPoolReportsItsWaitsWithAndWithoutACount() throws Exception {
+    try (App app = new App();
+        Hold all = app.locks.getPool("gpus", 2).several(2).acquire()) {
+      LockPool patient = app.locks.getPool("gpus", 2);
+      LockPool brief =
+          app.locks.getPool("gpus", 2, LockOptions.defaults().timeout(Duration.ofMillis(200)));
+
+      for (LockPool pool : List.of(patient, patient.several(2), brief, brief.several(2))) {
+        assertThat(pool.tryAcquire()).isEmpty();
+      }
+      var waits = List.of(patient.acquireAsync(), patient.several(2).acquireAsync());
+      assertThat(app.scrape()).contains("leasehold_waiting 2.0");
+      waits.forEach(wait -> wait.cancel(false));
+
+      assertThat(app.values(WAIT, "leasehold.lock.name", "leasehold.lock.count", OUTCOME))
+          .containsExactly(
+              all.name() + " 2 granted",
+              "gpus held",
+              "gpus held",
+              "gpus timeout",
+              "gpus timeout",
+              "gpus cancelled",
+              "gpus cancelled");
+      assertThat(app.scrape())
+          .contains(
+              "leasehold_failures_total{cause=\"held\"} 2.0",
+              "leasehold_failures_total{cause=\"timeout\"} 2.0",
+              "leasehold_failures_total{cause=\"cancelled\"} 2.0",
+              "leasehold_waiting 0.0");
     }
   }
 
