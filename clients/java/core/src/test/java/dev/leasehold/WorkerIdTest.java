@@ -12,68 +12,92 @@ import org.junit.jupiter.api.io.TempDir;
 
 /** Runs the manual's recipe for worker IDs. */
 class WorkerIdTest extends Fixture {
-  /** Ends four generators in different ways. Each has a client, and so an agent, of its own. */
+  /**
+   * Ends four holds in different ways. Each generator has a client, and so an agent, of its own.
+   */
   private static final String SCENARIO =
       """
-      class Scenario {
-        static IdGenerator start(String role) throws Exception {
-          IdGenerator ids = new IdGenerator(Leasehold.connect("redis://localhost"));
-          long last = ids.next();
-          for (int i = 0; i < 20_000; i++) {
-            long id = ids.next();
-            if (id <= last) {
-              throw new AssertionError(id + " follows " + last);
-            }
-            last = id;
-          }
-          System.out.println(role + " worker-id:" + (last >> 12 & 1023));
-          return ids;
+      class Service implements LockListener {
+        final java.util.concurrent.Semaphore losses = new java.util.concurrent.Semaphore(0);
+        final IdGenerator ids;
+        long last;
+
+        Service(String role) throws Exception {
+          Leasehold client = Leasehold.connect("redis://localhost");
+          client.addListener(this);
+          ids = new IdGenerator(client);
+          generate(role);
         }
 
-        static void generateUntilLost(IdGenerator ids) throws Exception {
-          try {
-            while (true) {
-              ids.next();
-              Thread.sleep(10);
-            }
-          } catch (LockLostException e) {
-            System.out.println("stopped " + e.reason());
+        @Override
+        public void onHoldEnded(LockAttempt attempt) {
+          losses.release();
+        }
+
+        void generate(String role) throws Exception {
+          long first = next();
+          for (int i = 0; i < 20_000; i++) {
+            next();
           }
-          ids.close();
+          System.out.println(role + " worker-id:" + (first >> 12 & 1023));
+        }
+
+        long next() throws Exception {
+          long id = ids.next();
+          if (id <= last) {
+            throw new AssertionError(id + " follows " + last);
+          }
+          return last = id;
         }
       }
 
-      IdGenerator orphaned = Scenario.start("orphaned");
-      ProcessHandle agent = ProcessHandle.current().children().findFirst().orElseThrow();
-      agent.destroyForcibly();
-      agent.onExit().join();
-      Scenario.generateUntilLost(orphaned);
+      Service orphaned = new Service("orphaned");
+      ProcessHandle.current().children().findFirst().orElseThrow().destroyForcibly();
+      orphaned.losses.acquire();
+      orphaned.generate("restarted");
 
-      IdGenerator closed = Scenario.start("closed");
-      closed.close();
-      Scenario.generateUntilLost(closed);
+      Service closed = new Service("closed");
+      closed.ids.close();
+      try {
+        closed.next();
+      } catch (IllegalStateException e) {
+        System.out.println("stopped");
+      }
 
-      Scenario.generateUntilLost(Scenario.start("revoked"));
+      Service revoked = new Service("revoked");
+      System.in.read();
+      revoked.losses.acquire();
+      revoked.generate("recovered");
 
-      Scenario.start("crashed");
+      new Service("crashed");
       System.in.read();
       """;
 
   @TempDir Path directory;
 
   @Test
-  void aLossStopsTheIdsAndACrashOrACloseLeavesACooldown() throws Exception {
+  void aLossChangesTheIdAndACrashOrACloseLeavesACooldown() throws Exception {
     String url = closing(RedisServer.start()).url();
     Leasehold operator = client(url);
     Child service = start(Child.java(writeProgram(url).toString()));
 
     String orphaned = lockOf(service, "orphaned");
-    service.expect("stopped AGENT");
+    assertThat(lockOf(service, "restarted")).isNotEqualTo(orphaned);
     String closed = lockOf(service, "closed");
-    service.expect("stopped RELEASED");
+    service.expect("stopped");
+
+    // The operator takes the freed ID, so that the generator cannot get it again by chance.
     String revoked = lockOf(service, "revoked");
-    operator.getLock(revoked).forceUnlock();
-    service.expect("stopped REVOKED");
+    ProcessBuilder release =
+        new ProcessBuilder(
+            PROGRAM.toString(), "release", revoked, "--force", "--now", "--url", url);
+    assertThat(start(release).process.waitFor()).isZero();
+    operator.acquire(revoked, DEFAULTS.timeout(Duration.ofSeconds(LIMIT)));
+    service.sendLine();
+    String recovered = lockOf(service, "recovered");
+    assertThat(recovered).isNotEqualTo(revoked);
+    assertThat(operator.inspect(recovered).holders()).singleElement().matches(WorkerIdTest::isLive);
+
     String crashed = lockOf(service, "crashed");
     service.close();
 
