@@ -248,14 +248,15 @@ impl<'a> LockClient<'a> {
         };
         let reporting = async {
             sleep(WAIT_MESSAGE_DELAY).await;
-            pool.print_wait(client).await;
-            pending::<Infallible>().await
+            if !request.quiet {
+                pool.print_wait(client).await;
+            }
+            post_nesting(client).await
         };
 
         tokio::select! {
             granted = pool.acquire(client, self.time_left()) => Ok(granted?.into_guards()),
-            never = post_blocked(client, BLOCKED_NOTICE_DELAY[1]) => match never {},
-            never = reporting, if !request.quiet => match never {},
+            never = reporting => match never {},
             Some(error) = self.fatal.recv() => Err(error.into()),
         }
     }

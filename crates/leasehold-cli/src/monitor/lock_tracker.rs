@@ -27,6 +27,8 @@ pub struct LockTracker {
     pub(super) overloaded_until: Option<Duration>,
     /// How many permits its holders share; `None` for a mutex.
     pub permits: Option<u32>,
+    /// The number of members, if `waits` are for a pool.
+    pub pool_size: Option<u32>,
     /// A lower bound of its holds per second.
     pub rate: f64,
     /// The sums of the holds that clients have reported.
@@ -98,6 +100,7 @@ impl LockTracker {
         let resource = &lock.resource;
         let time = window.time;
         self.permits = lock.permits;
+        self.pool_size = lock.pool_size;
         if lock.is_overloaded || lock.has_more_waiters {
             self.overloaded_until = Some(time.received + OVERLOAD_TTL);
         }
@@ -161,7 +164,8 @@ impl LockTracker {
 
         // This comes after the holds, which show whether a wait has ended with a grant.
         self.update_waiters(time, lock, ended);
-        self.idle_since = if lock.holders.is_empty() && !lock.waiters.is_empty() {
+        let is_idle = lock.holders.is_empty() && lock.pool_size.is_none();
+        self.idle_since = if is_idle && !lock.waiters.is_empty() {
             self.idle_since.or(Some(time.received))
         } else {
             None

@@ -9,6 +9,7 @@ use super::ending::{ClaimEnd, Ending, PollWindow};
 use super::lock_tracker::LockTracker;
 use super::reports::ClientReports;
 use super::snapshot::{PollTime, Snapshot};
+use crate::store::pools::is_member;
 use leasehold::internal::Usage;
 use leasehold::{Inspection, ResourceName};
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -130,6 +131,11 @@ impl Tracker {
         let mut ended = Vec::new();
 
         let state = self.locks.entry(lock.resource.clone()).or_default();
+        // Only a listing shows the waiters of a pool.
+        if state.pool_size.is_some() {
+            return ended;
+        }
+
         let changes = state.update(window, lock, &mut ended);
         state.add_changes(time, changes);
         state.inspected_at = Some(time.received);
@@ -137,6 +143,15 @@ impl Tracker {
 
         self.add_counts(time, changes, &ended);
         ended
+    }
+
+    /// Returns the held locks that are named like members of `pool`.
+    pub fn members<'t>(
+        &'t self,
+        pool: &'t str,
+    ) -> impl Iterator<Item = (&'t ResourceName, &'t LockTracker)> {
+        self.locks()
+            .filter(move |(name, lock)| is_member(name.as_str(), pool) && !lock.holds.is_empty())
     }
 
     /// Records that a poll has failed.

@@ -12,6 +12,7 @@ use crate::monitor::{LockTracker, Snapshot, TrackedClaim, Tracker};
 use leasehold::internal::Notice;
 use leasehold::{ClaimInfo, ClaimState, ResourceName};
 use std::collections::HashMap;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// How long each wait in a cycle must last before the cycle is reported.
@@ -40,7 +41,10 @@ pub struct DeadlockDetector {
 
 struct LongWait<'h> {
     resource: &'h ResourceName,
-    lock: &'h LockTracker,
+    /// The holds of the lock, or of the members of the pool.
+    holds: Rc<[&'h TrackedClaim]>,
+    /// The permits that those holds share.
+    capacity: u32,
     waiter: &'h TrackedClaim,
     /// False once it is known that no stuck holder prevents the grant.
     is_stuck: bool,
@@ -87,6 +91,7 @@ impl DeadlockDetector {
     pub fn cycles<'h>(&self, tracker: &'h Tracker, now: Duration) -> Vec<Vec<WaitEdge<'h>>> {
         let mut graph = WaitGraph::default();
         for (resource, lock) in tracker.locks() {
+            let mut rivals = None;
             for waiter in lock
                 .waits
                 .iter()
@@ -103,9 +108,13 @@ impl DeadlockDetector {
                         .or_default()
                         .push(graph.waits.len());
                 }
+                let (holds, capacity) = rivals
+                    .get_or_insert_with(|| holds_and_capacity(tracker, resource, lock))
+                    .clone();
                 graph.waits.push(LongWait {
                     resource,
-                    lock,
+                    holds,
+                    capacity,
                     waiter,
                     is_stuck: true,
                 });
@@ -133,7 +142,12 @@ impl<'h> WaitGraph<'h> {
 
     /// Returns a stuck holder that prevents this grant, and the index of the holder's own wait.
     fn blocker(&self, index: usize) -> Option<(&'h TrackedClaim, usize)> {
-        let LongWait { lock, waiter, .. } = self.waits[index];
+        let LongWait {
+            ref holds,
+            capacity,
+            waiter,
+            ..
+        } = self.waits[index];
 
         // A holder is stuck if its lease will not just expire, and its client is blocked by a stuck
         // wait that began after this hold. A holder in the waiter's own client does not count.
@@ -151,10 +165,10 @@ impl<'h> WaitGraph<'h> {
 
         // The waiter is stuck only if the permits of the stuck holders alone leave too few for it.
         let permits = |claim: &TrackedClaim| claim.info.permits.unwrap_or(1);
-        let mut stuck = lock.holds.iter().filter_map(if_stuck).peekable();
+        let mut stuck = holds.iter().copied().filter_map(if_stuck).peekable();
         let first = *stuck.peek()?;
         let taken: u32 = stuck.map(|(holder, _)| permits(holder)).sum();
-        (taken.saturating_add(permits(waiter)) > lock.permits.unwrap_or(1)).then_some(first)
+        (taken.saturating_add(permits(waiter)) > capacity).then_some(first)
     }
 
     fn cycles(&self) -> Vec<Vec<WaitEdge<'h>>> {
@@ -190,6 +204,26 @@ impl<'h> WaitGraph<'h> {
 
         cycles
     }
+}
+
+/// A pool counts as a semaphore whose permits are its members. If more locks are named like members
+/// than it has, it is unknown which are its own, so all of them count.
+fn holds_and_capacity<'h>(
+    tracker: &'h Tracker,
+    resource: &'h ResourceName,
+    lock: &'h LockTracker,
+) -> (Rc<[&'h TrackedClaim]>, u32) {
+    let Some(size) = lock.pool_size else {
+        return (lock.holds.iter().collect(), lock.permits.unwrap_or(1));
+    };
+
+    let members = tracker.members(resource.as_str());
+    let mutexes = members.filter(|(_, member)| member.permits.is_none());
+    let holds: Rc<[_]> = mutexes
+        .filter_map(|(_, member)| member.holds.first())
+        .collect();
+    let capacity = size.max(holds.len().try_into().unwrap_or(u32::MAX));
+    (holds, capacity)
 }
 
 fn client_id(claim: &TrackedClaim) -> Option<u64> {
@@ -281,6 +315,28 @@ mod tests {
         ];
 
         assert_eq!(cycles(locks, &[(11, 11)]), [""; 0]);
+    }
+
+    #[test]
+    fn pool_deadlocks_only_if_too_few_members_remain() {
+        // Client 1 has a member, and waits for the lock of client 2. Client 30 is not blocked.
+        let is_deadlock = |size, count, others: &[&str]| {
+            let mut pool = lock("gpu", &[], &[(2, 15)]);
+            pool.pool_size = Some(size);
+            pool.waiters[0].permits = Some(count);
+            let mut locks = vec![
+                pool,
+                lock("gpu:0", &[(1, 20)], &[]),
+                lock("data", &[(2, 20)], &[(1, 15)]),
+            ];
+            locks.extend(others.iter().map(|name| lock(name, &[(30, 20)], &[])));
+            cycles(locks, &[]) == ["datagpu"]
+        };
+
+        assert!(is_deadlock(1, 1, &["gpus"]));
+        assert!(is_deadlock(2, 2, &["gpu:1"]));
+        assert!(!is_deadlock(2, 1, &["gpu:1"]));
+        assert!(!is_deadlock(1, 1, &["gpu:1"]), "the list may have either");
     }
 
     #[test]

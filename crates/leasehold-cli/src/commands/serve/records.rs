@@ -251,8 +251,14 @@ impl Records {
         let is_brief = self
             .p99_hold_time(name, MIN_BRIEF_HOLDS)
             .is_some_and(|usual| usual < MIN_LONG_HOLD_TIME);
+        // A pool has no standbys.
+        let lock = ResourceName::new(name)
+            .ok()
+            .and_then(|name| self.tracker.lock(&name));
+        let is_pool = lock.is_some_and(|lock| lock.pool_size.is_some());
+
         waiters
-            .filter(|waiter| is_brief || self.detector.is_blocked(waiter))
+            .filter(|waiter| is_brief || is_pool || self.detector.is_blocked(waiter))
             .count()
     }
 

@@ -84,6 +84,8 @@ pub struct LockRow<'r> {
     hand_offs: f64,
     lost: u32,
     permits: Option<u32>,
+    /// The number of members, if the waiters wait for a pool.
+    pool_size: Option<u32>,
     /// The permits of all holders.
     permits_held: u32,
     trouble: Option<IncidentKind>,
@@ -94,6 +96,8 @@ pub struct LockRow<'r> {
 pub struct LockPage<'r> {
     #[serde(flatten)]
     row: LockRow<'r>,
+    /// The first held locks that are named like its members, if it has no holder itself.
+    members: Vec<LockRow<'r>>,
     /// Ended holds and waits, the newest first.
     past: Vec<&'r ClaimBar>,
     holds: Option<DurationStats>,
@@ -250,6 +254,7 @@ impl<'r> LockRow<'r> {
             hand_offs: lock.rate,
             lost: lock.losses,
             permits: lock.permits,
+            pool_size: lock.pool_size,
             permits_held: lock
                 .holds
                 .iter()
@@ -268,9 +273,21 @@ impl<'r> LockPage<'r> {
         let lock = records.tracker.lock(resource).unwrap_or(&free);
         let sorted = records.incidents.sorted();
         let cycles = records.deadlocks.iter().map(Vec::as_slice);
+        let members = records
+            .tracker
+            .members(name)
+            .filter(|_| lock.holds.is_empty());
+        let members = sorted_by(members.collect(), |&(member, _)| ([0; 2], member.as_str()));
+        let member_row =
+            |(member, lock): (&'r ResourceName, _)| LockRow::new(member.as_str(), lock, None, 1);
 
         LockPage {
             row: LockRow::new(name, lock, None, MAX_CLAIMS),
+            members: members
+                .into_iter()
+                .take(MAX_CLAIMS)
+                .map(member_row)
+                .collect(),
             past: records.history.bars(name).collect(),
             holds: records.history.stats(name, ClaimRole::Holds),
             waits: records.history.stats(name, ClaimRole::Waits),

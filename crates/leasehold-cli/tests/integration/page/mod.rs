@@ -216,6 +216,57 @@ fn names_and_labels_are_escaped() {
 }
 
 #[test]
+fn pool_shows_its_waiters_and_its_members() {
+    let env = TestEnv::new();
+    let serve = env.serve(&[]);
+    let holder = env.run("holder", "gpu:0");
+    env.wait_until_held("holder");
+    let any = ["run", "gpu", "--any", "0..0", "--label", "training"];
+    let _waiter = env.start("waiter", &[&any[..], &["--", "true"]].concat());
+
+    let mut browser = open_dashboard(&env, &serve);
+    browser.expect(&["gpu Pool of 1 Waiting"]);
+    browser.open(&format!("http://{}/#lock=gpu", serve.address));
+
+    browser.expect_in("#claims", &["Waiting #1", "training"]);
+    browser.expect_in("#members", &["gpu:0", "Held"]);
+    let metrics = "fetch('/metrics').then((response) => response.text())";
+    let blocked = r#"leasehold_resource_blocked_waiters{resource="gpu"} 1"#;
+    assert!(
+        browser
+            .evaluate(metrics)
+            .as_str()
+            .unwrap()
+            .contains(blocked)
+    );
+    assert_eq!(browser.errors, Vec::<String>::new());
+    terminate(holder);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn nested_runs_that_exhaust_a_pool_are_a_deadlock() {
+    let env = TestEnv::new();
+    let serve = env.serve(&[]);
+    let script = r#"touch "$0"; until [ -e a ] && [ -e b ]; do sleep 0.1; done
+        exec "$LEASEHOLD" run gpu --any 0..1 -- true"#;
+    let start = |name| {
+        env.start(
+            name,
+            &[
+                "run", "gpu", "--any", "0..1", "--", "sh", "-c", script, name,
+            ],
+        )
+    };
+
+    let jobs = ["a", "b"].map(start);
+
+    let mut browser = open_dashboard(&env, &serve);
+    browser.expect_within(Duration::from_secs(90), ".deadlock", &["gpu"]);
+    jobs.into_iter().for_each(terminate);
+}
+
+#[test]
 fn semaphore_permits_are_shown() {
     let env = TestEnv::new();
     let serve = env.serve(&[]);

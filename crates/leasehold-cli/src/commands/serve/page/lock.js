@@ -1,7 +1,7 @@
 // The view of one lock: its figures, its events, its holders and its waiters.
 
 import { deadlockCard, eventItem } from "./events.js";
-import { atMost, badge, cell, count, find, lockKind, make, permits, printable, process, rate, span, stateBadge, ticking, tile, update, waiterCount } from "./show.js";
+import { atMost, badge, cell, count, find, lockKind, lockLink, make, permits, printable, process, rate, span, stateBadge, ticking, tile, update, waiterCount } from "./show.js";
 
 /** @typedef {import("./show.js").Bar} Bar */
 /** @typedef {{count: number, median: number, p99: number}} Usual */
@@ -9,6 +9,7 @@ import { atMost, badge, cell, count, find, lockKind, make, permits, printable, p
  * @typedef {{name: string, holders: Bar[], held: number, in_cooldown: number, waiters: Bar[], past: Bar[], holds: Usual | null, waits: Usual | null,
  *   reported: {holds: number, held_us: number, waited_us: number}, complete_since: [number, number], waiting: number, overloaded: boolean,
  *   hand_offs: import("./show.js").Rate, lost: number, permits: number | null, permits_held: number,
+ *   pool_size: number | null, members: {name: string, holders: Bar[]}[],
  *   troubles: import("./events.js").Trouble[], deadlocks: import("./events.js").Cycle[], release: string}} LockPage
  */
 
@@ -36,9 +37,26 @@ function timeTile(what, polled, { holds, held_us: held, waited_us: waited }) {
  */
 function vacancy(view, moment) {
   if (moment === null) return { label: "Unknown", text: "The state of the lock is unknown until the store responds." };
+  if (view.pool_size !== null) return { label: `Pool of ${count(view.pool_size)}`, text: "" };
   const isSeen = view.waiting + view.past.length + view.troubles.length + view.reported.holds > 0;
   if (!isSeen) return { label: "Not seen", text: `No lock has exactly this name ${moment}, or in the history.` };
   return { label: "Free", text: `The lock has no holder ${moment}.` };
+}
+
+/** @param {LockPage} view */
+function showMembers(view) {
+  find("members-card", HTMLElement).hidden = view.members.length === 0;
+  // Without a waiter, nothing shows that the name is a pool's.
+  const title = view.pool_size === null ? "Taken members, if this is a pool" : "Taken members";
+  update(find("members-title", HTMLElement), [new Text(title)]);
+
+  const rows = view.members.flatMap(({ name, holders }) => holders.map((bar) => {
+    const row = make("tr");
+    row.append(cell("", lockLink(name)), cell("", stateBadge(bar)), cell("", process(bar)), cell("For", ticking("since", bar.from), "number"));
+    return row;
+  }));
+  const body = find("members", HTMLTableElement).tBodies[0];
+  if (body) update(body, rows);
 }
 
 /**
@@ -62,6 +80,7 @@ export function showLock(view, moment) {
     timeTile("hold", view.holds, view.reported),
     timeTile("wait", view.waits, view.reported),
   ]);
+  showMembers(view);
   update(find("own-deadlocks", HTMLElement), view.deadlocks.map(deadlockCard));
   update(find("own-events", HTMLElement), view.troubles.map(eventItem));
   find("own-events-card", HTMLElement).hidden = view.troubles.length === 0;

@@ -195,9 +195,10 @@ export function stateBadge(holder) {
 
 /**
  * Returns the badges for the kind of a lock and its use: "5/5", "3 readers".
- * @param {{permits: number | null, permits_held: number, held: number, in_cooldown: number}} lock
+ * @param {{permits: number | null, pool_size: number | null, permits_held: number, held: number, in_cooldown: number}} lock
  */
-export function lockKind({ permits: all, permits_held: taken, held, in_cooldown: inCooldown }) {
+export function lockKind({ permits: all, pool_size: size, permits_held: taken, held, in_cooldown: inCooldown }) {
+  if (size !== null) return [badge(`Pool of ${count(size)}`, "gray")];
   if (all === null) return held ? [badge("Mutex", "gray")] : [];
   if (all < ALL_PERMITS) return [badge("Semaphore", "gray"), new Text(" "), badge(`${taken}/${all}`, taken >= all ? "amber" : "blue")];
   const holders = held - inCooldown;
