@@ -247,7 +247,8 @@ def isolated_primary(stage: Stage, outcome: str) -> None:
     if outcome != "control":
         assert not granted, f"granted without a replica: {granted}"
 
-    stage.run_on_c1(f"assert locks.lock({[*granted, '{b}job-0'][0]!r}).acquire(timeout=60)\nmark('held')")
+    name = [*granted, "{b}job-0"][0]
+    stage.run_on_c1(f"assert locks.lock({name!r}).acquire(timeout=60)\nmark('held')")
     wait_for("c1 to take the lock", Path("/run/held").exists)
     assert granted or outcome != "control", "the control found no second holder"
 
