@@ -46,15 +46,16 @@ fn release_claim(args: &Release, claim_id: &str) -> Result<Code, Fault> {
     let (released, was_live) = with_client(&args.store.to_options(), async |client| {
         let hold = client.detached_hold(name, claim)?;
         let member = async || {
-            client
-                .detached_hold(find_member(client, name, claim).await?, claim)
-                .ok()
+            let member = find_member(client, name, claim).await?;
+            member
+                .map(|name| client.detached_hold(name, claim))
+                .transpose()
         };
 
         if !steps::is_running(client, claim).await {
             let result = hold.release_or_revoke().await?;
             if result.0 != Released::Released
-                && let Some(hold) = member().await
+                && let Some(hold) = member().await?
             {
                 return hold.release_or_revoke().await;
             }
@@ -65,7 +66,7 @@ fn release_claim(args: &Release, claim_id: &str) -> Result<Code, Fault> {
             print_message("a command still runs under this claim; waiting for it to stop");
         }
         let hold = match hold.inspect().await {
-            Ok(None) => member().await.unwrap_or(hold),
+            Ok(None) => member().await?.unwrap_or(hold),
             _ => hold,
         };
         Ok((steps::stop_and_release(client, &hold, claim).await?, false))

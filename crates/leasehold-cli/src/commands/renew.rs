@@ -56,7 +56,7 @@ pub fn renew(args: Renew) -> Result<Code, Fault> {
 async fn extend(client: &Client, args: &Renew, claim: ClaimId) -> Result<Option<Duration>, Error> {
     let mut before = client.inspect(&args.name).await?;
     if latest_hold(&before, claim).is_none()
-        && let Some(member) = find_member(client, &args.name, claim).await
+        && let Some(member) = find_member(client, &args.name, claim).await?
     {
         before = client.inspect(member).await?;
     }

@@ -2,7 +2,7 @@
 //!
 //! A store does not know which locks form a pool, so any lock `NAME:…` may be a member.
 
-use leasehold::{ClaimId, Client, Inspection};
+use leasehold::{ClaimId, Client, Error, ErrorKind, Inspection};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -22,9 +22,12 @@ impl PoolState {
     /// Finds nothing if the listing fails or is slow.
     pub async fn read(client: &Client, name: &str) -> PoolState {
         let listed = timeout(LIST_TIMEOUT, client.list()).await;
-        let mut state = PoolState::default();
+        PoolState::from_listing(listed.into_iter().flatten().flatten(), name)
+    }
 
-        for lock in listed.into_iter().flatten().flatten() {
+    fn from_listing(locks: impl IntoIterator<Item = Inspection>, name: &str) -> PoolState {
+        let mut state = PoolState::default();
+        for lock in locks {
             if lock.resource.as_str() == name && lock.pool_size.is_some() {
                 state.queue = Some(lock);
             } else if is_member(lock.resource.as_str(), name) && !lock.holders.is_empty() {
@@ -42,8 +45,24 @@ pub fn is_member(lock: &str, pool: &str) -> bool {
 }
 
 /// Returns the full name of the member of `pool` that `claim` holds.
-pub async fn find_member(client: &Client, pool: &str, claim: ClaimId) -> Option<String> {
+///
+/// # Errors
+/// The store is unavailable, so that the claim may well hold one.
+pub async fn find_member(
+    client: &Client,
+    pool: &str,
+    claim: ClaimId,
+) -> Result<Option<String>, Error> {
+    let locks = match client.list().await {
+        Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
+        // This user may be allowed to lock, but not to list.
+        listed => listed.unwrap_or_default(),
+    };
+
     let is_held = |lock: &&Inspection| lock.holders.iter().any(|one| one.claim == Some(claim));
-    let members = PoolState::read(client, pool).await.members;
-    Some(members.iter().find(is_held)?.resource.to_string())
+    let members = PoolState::from_listing(locks, pool).members;
+    Ok(members
+        .iter()
+        .find(is_held)
+        .map(|lock| lock.resource.to_string()))
 }

@@ -10,7 +10,7 @@
 use super::{ClientInfo, ClientUsage};
 use crate::runtime::Unpoisoned;
 use leasehold_core::{ClaimId, ResourceName};
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
 /// The limit per client info. Claims beyond it show their client's label.
@@ -81,9 +81,23 @@ impl Labels {
             .cloned()
     }
 
-    /// Adds the labels of all claims to `client_json`, a string that ends with a client's JSON.
+    /// Adds the labels of all claims to `client_json`, a string that ends with a client's JSON. Those
+    /// of detached holds, which may have ended, come last, and the oldest are the first not to fit.
     pub(crate) fn append_all(&self, client_json: &str) -> Option<String> {
-        append_labels(client_json, self.0.locked().by_resource.values().flatten())
+        let all = self.0.locked();
+        let detached: BTreeSet<u64> = all
+            .detached
+            .iter()
+            .map(|(_, claim)| claim.serial())
+            .collect();
+
+        let labels = all.by_resource.values().flatten();
+        let open = labels.filter(|(serial, _)| !detached.contains(serial));
+        let newest = all.detached.iter().rev().filter_map(|(resource, claim)| {
+            let labels = all.by_resource.get(resource.as_str())?;
+            labels.get_key_value(&claim.serial())
+        });
+        append_labels(client_json, open.chain(newest))
     }
 
     /// Adds the label of one claim to `client_json`. `None` if it has none.
@@ -246,6 +260,23 @@ mod tests {
         );
         claims().for_each(|claim| labels.remove(&name, claim));
         assert!(labels.0.locked().by_resource.is_empty());
+    }
+
+    #[test]
+    fn labels_of_detached_holds_displace_no_other() {
+        let labels = Labels::default();
+        let name = |text: &str| ResourceName::new(text).unwrap();
+        labels.insert(&name("z"), ClaimId::new(1, 0), "open".into());
+
+        for serial in 1..=200 {
+            let claim = ClaimId::new(1, serial);
+            labels.insert(&name("a"), claim, format!("<{serial}>{:200}", "").into());
+            labels.keep(&name("a"), claim, false);
+        }
+
+        let stored = labels.append_all(CLIENT_JSON).unwrap();
+        let shown = ["open", "<200>", "<1>"].map(|label| stored.contains(label));
+        assert_eq!(shown, [true, true, false]);
     }
 
     #[test]

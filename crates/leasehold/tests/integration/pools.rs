@@ -432,30 +432,39 @@ async fn jobs_that_need_several_members_do_not_deadlock() {
     join_all([2, 2, 3, 1, 2, 4, 2, 3].map(job)).await;
 }
 
-#[tokio::test]
-async fn newcomers_do_not_starve_a_waiter_for_most_of_a_large_pool() {
+/// Other tasks wait for single members with `patience`, again and again.
+async fn assert_gets_most_of_a_busy_pool(size: usize, patience: Duration) {
     let store = MemoryStore::new();
-    let pool = connect(&store).await.pool("gpu", 0..32).unwrap();
-    let load = join_all((0..60).map(async |number| {
+    let pool = connect(&store).await.pool("gpu", 0..size).unwrap();
+    let load = join_all((0..size as u64 * 2).map(async |number| {
         loop {
-            let _guard = pool.acquire().await.unwrap();
-            sleep(Duration::from_millis(10 + number)).await;
+            if let Some(_guard) = pool.acquire_timeout(patience).await.unwrap() {
+                sleep(Duration::from_millis(200 + number)).await;
+            }
         }
     }));
-    let most = connect(&store)
-        .await
-        .pool("gpu", 0..32)
-        .unwrap()
-        .several(24)
-        .unwrap();
+    let count = size * 3 / 4;
+    let most = connect(&store).await.pool("gpu", 0..size).unwrap();
     let waiter = async {
         sleep(SHORT_WAIT).await;
-        most.acquire_timeout(MAX_WAIT).await.unwrap()
+        most.several(count).unwrap().acquire_timeout(MAX_WAIT).await
     };
 
     tokio::select! {
         _ = load => unreachable!("the load is endless"),
-        guards = waiter => assert_eq!(guards.unwrap().members().len(), 24),
+        guards = waiter => assert_eq!(guards.unwrap().unwrap().members().len(), count),
+    }
+}
+
+#[tokio::test]
+async fn newcomers_do_not_starve_a_waiter_for_24_of_32_members() {
+    assert_gets_most_of_a_busy_pool(32, MAX_WAIT).await;
+}
+
+#[tokio::test]
+async fn last_rounds_do_not_starve_a_waiter_for_several_members() {
+    for size in [8, 32] {
+        assert_gets_most_of_a_busy_pool(size, Duration::from_millis(30)).await;
     }
 }
 

@@ -45,6 +45,8 @@ struct LongWait<'h> {
     holds: Rc<[&'h TrackedClaim]>,
     /// The permits that those holds share.
     capacity: u32,
+    /// How many of them must be free for this waiter.
+    needed: u32,
     waiter: &'h TrackedClaim,
     /// False once it is known that no stuck holder prevents the grant.
     is_stuck: bool,
@@ -92,11 +94,15 @@ impl DeadlockDetector {
         let mut graph = WaitGraph::default();
         for (resource, lock) in tracker.locks() {
             let mut rivals = None;
-            for waiter in lock
-                .waits
-                .iter()
-                .filter(|waiter| waiter.began + MIN_WAIT_TIME <= now)
-            {
+            let mut needed = 0;
+            for waiter in &lock.waits {
+                // In a pool, one that needs several members also holds up those behind it.
+                let ahead = if lock.pool_size.is_some() { needed } else { 0 };
+                needed = permits(waiter).max(ahead);
+                if now < waiter.began + MIN_WAIT_TIME {
+                    continue;
+                }
+
                 let Some(clients) = client_id(waiter).and_then(|id| self.blocked.get(&id)) else {
                     continue;
                 };
@@ -115,6 +121,7 @@ impl DeadlockDetector {
                     resource,
                     holds,
                     capacity,
+                    needed,
                     waiter,
                     is_stuck: true,
                 });
@@ -145,6 +152,7 @@ impl<'h> WaitGraph<'h> {
         let LongWait {
             ref holds,
             capacity,
+            needed,
             waiter,
             ..
         } = self.waits[index];
@@ -164,11 +172,10 @@ impl<'h> WaitGraph<'h> {
         };
 
         // The waiter is stuck only if the permits of the stuck holders alone leave too few for it.
-        let permits = |claim: &TrackedClaim| claim.info.permits.unwrap_or(1);
         let mut stuck = holds.iter().copied().filter_map(if_stuck).peekable();
         let first = *stuck.peek()?;
         let taken: u32 = stuck.map(|(holder, _)| permits(holder)).sum();
-        (taken.saturating_add(permits(waiter)) > capacity).then_some(first)
+        (taken.saturating_add(needed) > capacity).then_some(first)
     }
 
     fn cycles(&self) -> Vec<Vec<WaitEdge<'h>>> {
@@ -224,6 +231,10 @@ fn holds_and_capacity<'h>(
         .collect();
     let capacity = size.max(holds.len().try_into().unwrap_or(u32::MAX));
     (holds, capacity)
+}
+
+fn permits(claim: &TrackedClaim) -> u32 {
+    claim.info.permits.unwrap_or(1)
 }
 
 fn client_id(claim: &TrackedClaim) -> Option<u64> {
@@ -337,6 +348,18 @@ mod tests {
         assert!(is_deadlock(2, 2, &["gpu:1"]));
         assert!(!is_deadlock(2, 1, &["gpu:1"]));
         assert!(!is_deadlock(1, 1, &["gpu:1"]), "the list may have either");
+    }
+
+    #[test]
+    fn nested_run_behind_a_waiter_for_the_whole_pool_deadlocks() {
+        let cycles_for = |count| {
+            let mut pool = lock("gpu", &[], &[(30, 16), (2, 15)]);
+            pool.pool_size = Some(4);
+            pool.waiters[0].permits = Some(count);
+            cycles(vec![pool, lock("gpu:0", &[(1, 20)], &[])], &[(1, 2)])
+        };
+
+        assert_eq!([3, 4].map(cycles_for), [vec![], vec!["gpu"]]);
     }
 
     #[test]

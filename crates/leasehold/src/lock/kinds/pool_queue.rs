@@ -33,8 +33,8 @@ pub(super) fn queue(members: &PoolMembers, template: &Lock, count: usize) -> Pre
     hidden_mutex(members, template.session(), "pool").modify(|spec| spec.label = Some(label.into()))
 }
 
-/// Returns the mutex that a first waiter holds while it needs several members. Newcomers then leave
-/// the free ones to it.
+/// Returns the mutex that a first waiter holds while it needs several members. Waiters without a
+/// turn then leave the free ones to it.
 pub(super) fn reservation(members: &PoolMembers, session: &ClientSession) -> PreparedLock {
     hidden_mutex(members, session, "reserved")
 }

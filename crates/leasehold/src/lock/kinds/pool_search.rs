@@ -16,6 +16,9 @@ use std::time::Duration;
 const MIN_LARGE_POOL_SIZE: usize = 32;
 const EARLY_ATTEMPTS: usize = 2;
 
+/// How long those attempts may take. A waiter makes them only if as much is then left for the queue.
+const EARLY_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The pause between two rounds is the time since the waiter's turn began divided by this, within
 /// the limits below. Its time in the queue does not count, or each pause would lengthen the next.
 const PAUSE_DIVISOR: u32 = 20;
@@ -108,8 +111,9 @@ impl MemberSearch<'_> {
         let deadline = timeout.map_or(Instant::FAR, |timeout| self.began_at + timeout);
         let mut limit = timeout.map_or(WaitLimit::Forever, WaitLimit::For);
 
-        if self.pool.count == 1 && self.size() >= MIN_LARGE_POOL_SIZE {
-            if let Some(guards) = self.try_early(deadline).await {
+        let has_time = timeout.is_none_or(|timeout| timeout >= EARLY_TIMEOUT * 2);
+        if self.pool.count == 1 && self.size() >= MIN_LARGE_POOL_SIZE && has_time {
+            if let Some(guards) = self.try_early().await {
                 return Ok(Some(guards));
             }
             if timeout.is_some() {
@@ -124,12 +128,20 @@ impl MemberSearch<'_> {
         let turn = hold.map(|hold| HiddenHold { driver, hold });
         self.turn_at = self.now();
 
-        // Without a turn, only the last round remains.
-        let deadline = if turn.is_some() { deadline } else { self.now() };
-        let needs_reservation =
-            turn.is_some() && self.pool.count > 1 && self.size() >= MIN_LARGE_POOL_SIZE;
-        if !needs_reservation {
-            return self.run_rounds(deadline).await;
+        // The turn can come after the deadline, if the client first had to reconnect.
+        let cutoff = deadline.max(self.turn_at) + LAST_ROUND_TIMEOUT;
+
+        if turn.is_none() {
+            // Only the last round remains.
+            if self.is_reserved(LAST_ROUND_TIMEOUT / 2).await == Some(true) {
+                return Ok(None);
+            }
+            return self
+                .run_rounds(self.turn_at, self.turn_at + LAST_ROUND_TIMEOUT)
+                .await;
+        }
+        if self.pool.count == 1 {
+            return self.run_rounds(deadline, cutoff).await;
         }
 
         let lock = reservation(&self.pool.members, self.pool.template.session());
@@ -138,7 +150,7 @@ impl MemberSearch<'_> {
             let _hold = hold.ok().flatten().map(|hold| HiddenHold { driver, hold });
             std::future::pending::<()>().await;
         });
-        match select(pin!(self.run_rounds(deadline)), reserve).await {
+        match select(pin!(self.run_rounds(deadline, cutoff)), reserve).await {
             Either::Left((result, _)) => result,
             Either::Right(((), rounds)) => rounds.await,
         }
@@ -146,32 +158,37 @@ impl MemberSearch<'_> {
 
     /// Tries a few members, unless the first waiter has reserved the free ones. An error is left for
     /// the queue to report.
-    async fn try_early(&mut self, deadline: Instant) -> Option<GuardSet> {
-        let lock = reservation(&self.pool.members, self.pool.template.session());
-        // The other half of a timeout is for the queue.
-        let cutoff = self.began_at + deadline.since(self.began_at).min(MAX_PAUSE_INTERVAL * 2) / 2;
-        let inspection = pin!(self.driver.inspect(&lock.resource));
-        let expiry = pin!(
-            self.driver
-                .runtime()
-                .sleep_anywhere(cutoff.since(self.now()))
-        );
-        match select(inspection, expiry).await {
-            Either::Left((Ok(state), _)) if state.holders.is_empty() => {}
-            _ => return None,
+    async fn try_early(&mut self) -> Option<GuardSet> {
+        if self.is_reserved(EARLY_TIMEOUT).await? {
+            return None;
         }
 
         for _ in 0..EARLY_ATTEMPTS {
-            if let Some(guards) = self.try_next(deadline).await.ok()? {
+            if let Some(guards) = self.try_next(self.began_at + EARLY_TIMEOUT).await.ok()? {
                 return Some(guards);
             }
         }
         None
     }
 
-    async fn run_rounds(&mut self, deadline: Instant) -> Result<Option<GuardSet>, Error> {
-        // The turn can come after the deadline, if the client first had to reconnect.
-        let cutoff = deadline.max(self.now()) + LAST_ROUND_TIMEOUT;
+    /// Returns whether the first waiter collects several members, unless the store does not tell.
+    async fn is_reserved(&self, timeout: Duration) -> Option<bool> {
+        let lock = reservation(&self.pool.members, self.pool.template.session());
+        let inspection = pin!(self.driver.inspect(&lock.resource));
+        let expiry = pin!(self.driver.runtime().sleep_anywhere(timeout));
+
+        match select(inspection, expiry).await {
+            Either::Left((state, _)) => Some(!state.ok()?.holders.is_empty()),
+            Either::Right(_) => None,
+        }
+    }
+
+    /// The last round begins at the `deadline`, and no attempt outlasts the `cutoff`.
+    async fn run_rounds(
+        &mut self,
+        deadline: Instant,
+        cutoff: Instant,
+    ) -> Result<Option<GuardSet>, Error> {
         let last_round_size = self.size().min(LAST_ROUND_SIZE * self.pool.count);
         let mut was_busy = false;
         let mut max_attempts = usize::MAX;
