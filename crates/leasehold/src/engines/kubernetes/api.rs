@@ -28,7 +28,7 @@ pub(super) struct Api {
     certificate: Mutex<Option<Secret>>,
     /// True once the server has permitted a request.
     has_worked: AtomicBool,
-    /// When a connection last failed after that.
+    /// When a connection last failed after that, or a gateway had none.
     failed_at: Mutex<Option<Instant>>,
 }
 
@@ -159,10 +159,14 @@ impl Api {
     }
 
     fn on_failed_connection(&self, error: &(dyn StdError + 'static)) -> Error {
+        self.record_outage();
+        self.http.request_error(self.authority(), error)
+    }
+
+    fn record_outage(&self) {
         if self.has_worked.load(Ordering::Relaxed) {
             *self.failed_at.locked() = Some(self.http.runtime().now());
         }
-        self.http.request_error(self.authority(), error)
     }
 
     fn may_be_starting(&self) -> bool {
@@ -195,6 +199,11 @@ impl Api {
     }
 
     fn status_error(&self, status: StatusCode, json: &Value) -> Error {
+        // Behind a gateway, no connection fails while the server is down.
+        if matches!(status.as_u16(), 502..=504) {
+            self.record_outage();
+        }
+
         let namespace = &self.cluster.namespace;
         let error = match status {
             StatusCode::UNAUTHORIZED => {

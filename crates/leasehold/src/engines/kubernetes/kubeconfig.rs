@@ -9,7 +9,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
-use yaml_rust2::{Yaml, YamlLoader};
+use yaml_rust2::Yaml;
 
 /// The parsed files, each with its directory.
 pub(super) struct Kubeconfig(Vec<(PathBuf, Yaml)>);
@@ -39,8 +39,7 @@ impl Kubeconfig {
                 Error::config(message)
             };
             let text = file::read_text(file).map_err(|error| read_error(error.to_string()))?;
-            let parsed = YamlLoader::load_from_str(&text);
-            let parsed = parsed.map_err(|error| read_error(error.to_string()))?;
+            let parsed = super::yaml::load(&text).map_err(read_error)?;
 
             let folder = file.parent().unwrap_or(Path::new("")).to_owned();
             documents.extend(parsed.into_iter().next().map(|document| (folder, document)));

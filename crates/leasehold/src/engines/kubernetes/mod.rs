@@ -23,6 +23,7 @@ pub(crate) mod diagnose;
 mod kubeconfig;
 mod lease;
 mod watch;
+mod yaml;
 
 use crate::engine::changes::NextChange;
 use crate::engine::location::public_endpoint;
