@@ -500,6 +500,21 @@ async fn ed25519_login_works_with_the_right_password() {
 }
 
 #[tokio::test]
+async fn second_login_method_is_a_permanent_error() {
+    let methods = "ed25519 USING PASSWORD('new') OR mysql_native_password USING PASSWORD('old')";
+    let Some(server) = start_with_plugin("auth_ed25519", methods) else {
+        return;
+    };
+    let as_user = |user: &str| app_url(&server).replace("root@", user);
+
+    let (kind, message) = open_error(&as_user("app:old@")).await;
+
+    assert_eq!(kind, ErrorKind::Permission);
+    assert!(message.contains("first login method"), "{message}");
+    Client::connect(&as_user("app:new@")).await.unwrap();
+}
+
+#[tokio::test]
 async fn unsupported_login_plugin_is_a_permanent_error() {
     let Some(server) = start_with_plugin("auth_pam_v1", "pam") else {
         return;

@@ -146,6 +146,14 @@ pub(super) fn connect_error(error: MyError, target: &Target) -> Error {
             error_codes::login_error(server.code, endpoint, database, is_plaintext)
         }
         MyError::Driver(DriverError::UnknownAuthPlugin { name }) => plugin_error(endpoint, name),
+        // The driver follows only one request to switch the plugin.
+        MyError::Driver(DriverError::UnexpectedPacket { payload })
+            if payload.first() == Some(&0xfe) =>
+        {
+            Error::permission(format!(
+                "{endpoint} refuses this password for the user's first login method, and the others are not supported: use the first method's password"
+            ))
+        }
         MyError::Driver(DriverError::MysqlOldPasswordDisabled) => {
             plugin_error(endpoint, "mysql_old_password")
         }
