@@ -1,7 +1,7 @@
 //! The option `--any`, which lists the members of a pool.
 
 use clap::Args;
-use leasehold::LockPool;
+use leasehold::{LockPool, ResourceName};
 
 /// The members of a pool. Without the option, the name is that of a lock.
 #[derive(Clone, Debug, Args)]
@@ -43,6 +43,13 @@ impl PoolArgs {
     }
 }
 
+/// Limits the ranges, which may overlap, before their duplicates are removed.
+const MAX_LISTED_MEMBERS: usize = 16 * LockPool::MAX_MEMBERS;
+
+fn too_many_members() -> String {
+    format!("a pool can have at most {} members", LockPool::MAX_MEMBERS)
+}
+
 fn parse_members(text: &str) -> Result<Members, String> {
     check_notation(text)?;
 
@@ -50,6 +57,9 @@ fn parse_members(text: &str) -> Result<Members, String> {
     for item in text.split(',').map(str::trim) {
         if let Some((first, last)) = item.split_once("..") {
             members.extend(parse_range(first.trim(), last.trim())?);
+            if members.len() > MAX_LISTED_MEMBERS {
+                return Err(too_many_members());
+            }
         } else if !item.is_empty() {
             if !text.contains(',') {
                 check_only_member(item)?;
@@ -116,9 +126,12 @@ fn parse_range(first: &str, last: &str) -> Result<Vec<String>, String> {
         return Err(format!("write the smaller number first: {last}..{first}"));
     }
 
-    let max = LockPool::MAX_MEMBERS;
-    if end - start >= max as u64 {
-        return Err(format!("a pool can have at most {max} members"));
+    if end - start >= LockPool::MAX_MEMBERS as u64 {
+        return Err(too_many_members());
+    }
+    if first.len() > ResourceName::MAX_BYTES {
+        let max = ResourceName::MAX_BYTES;
+        return Err(format!("a lock's name can have at most {max} bytes"));
     }
 
     let width = if first.starts_with('0') {

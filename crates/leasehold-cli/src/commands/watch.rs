@@ -3,7 +3,7 @@
 use crate::args::Watch;
 use crate::output::exit::{self, Code};
 use crate::output::fault::{Fault, os_fault};
-use crate::output::stdout::write_all;
+use crate::output::stdout::{escape_c1, write_all};
 use crate::output::view::{self, ClaimView, timestamp};
 use crate::store::Store;
 use crate::store::client::{block_on, choose_store, disconnect};
@@ -108,7 +108,8 @@ fn format_change(args: &Watch, holder: Option<&ClaimInfo>) -> String {
             name: &args.name,
             holder: holder.map(ClaimView::from),
         };
-        return serde_json::to_string(&change).expect("strings and numbers serialize") + "\n";
+        let json = serde_json::to_string(&change).expect("strings and numbers serialize");
+        return escape_c1(&json) + "\n";
     }
 
     let token = holder.and_then(|holder| holder.token);

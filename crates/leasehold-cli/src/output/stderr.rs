@@ -1,13 +1,14 @@
 //! Messages to the user: one line each, on stderr, and one more for statements to be pasted.
 
 use super::log_writer;
+use super::stdout::escape_c1;
 
 pub use log_writer::flush_before_exit;
 
 /// Prints one line, and any statements for an administrator on a second. Ignores write errors,
 /// and waits only briefly for a log that is not read.
 pub fn print_message(text: impl std::fmt::Display) {
-    let line = format!("leasehold: {}\n", join_lines(&text.to_string()));
+    let line = format!("leasehold: {}\n", escape_c1(&join_lines(&text.to_string())));
     log_writer::write(line);
 }
 

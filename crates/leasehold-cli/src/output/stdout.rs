@@ -33,5 +33,33 @@ pub fn print_json(value: &impl serde::Serialize) -> Result<(), Fault> {
 
 /// Returns the text that `--json` prints.
 pub fn to_json(value: &impl serde::Serialize) -> String {
-    serde_json::to_string_pretty(value).expect("strings and numbers always serialise") + "\n"
+    let json = serde_json::to_string_pretty(value).expect("strings and numbers always serialise");
+    escape_c1(&json) + "\n"
+}
+
+/// Escapes the control characters that JSON leaves as they are, although terminals obey them.
+pub fn escape_c1(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c {
+            '\u{7f}'..='\u{9f}' => escaped += &format!("\\u{:04x}", u32::from(c)),
+            _ => escaped.push(c),
+        }
+    }
+    escaped
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_has_no_c1_character_and_keeps_its_value() {
+        let value = "é\u{9b}2J\\\u{85}\u{a0}";
+
+        let json = to_json(&value);
+
+        assert!(!json.trim_end().contains(char::is_control), "{json}");
+        assert_eq!(serde_json::from_str::<String>(&json).unwrap(), value);
+    }
 }

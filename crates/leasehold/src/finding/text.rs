@@ -22,7 +22,7 @@ pub fn quoted(word: &str) -> String {
         return word.into();
     }
 
-    // `printf` produces the ASCII control characters, so that the command can be shown and pasted.
+    // `printf` produces the control characters, so that the command can be shown and pasted.
     if word.chars().any(char::is_control) {
         return format!(
             "\"$(printf '{}')\"",
@@ -39,7 +39,11 @@ fn escape_for_printf(character: char) -> String {
         '\'' => "'\\''".into(),
         '\\' => "\\\\".into(),
         '%' => "%%".into(),
-        control if control.is_ascii_control() => format!("\\{:03o}", control as u32),
+        control if control.is_control() => {
+            let bytes = control.to_string().into_bytes();
+            let escapes: Vec<String> = bytes.iter().map(|byte| format!("\\{byte:03o}")).collect();
+            escapes.concat()
+        }
         other => other.into(),
     }
 }
@@ -131,7 +135,9 @@ mod tests {
             "a b",
             "&x;|",
             "\u{1}it's 5 % \\n",
+            "\u{9b}31m",
         ];
+        assert!(!command_line(special_words).contains(char::is_control));
         let script = format!("printf '%s\\n' {}", command_line(special_words));
         let printed = std::process::Command::new("sh")
             .args(["-c", &script])

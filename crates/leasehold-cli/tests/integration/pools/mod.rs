@@ -332,3 +332,21 @@ fn name_of_a_pool_leads_to_its_member() {
     assert_eq!(out(&output), expected, "{output:?}");
     assert_eq!(err(&output).matches("staging:red").count(), 2, "{output:?}");
 }
+
+#[test]
+fn oversized_list_is_a_usage_error() {
+    let dir = TestDir::new();
+    let run = |list: &str| dir.output(&["run", "a", "--any", list, "--", "true"]);
+    let ranges = (0..6000).map(|number| format!("{}..{}", number * 4096, number * 4096 + 4095));
+
+    for (list, limit) in [
+        (Vec::from_iter(ranges).join(","), "4096 members"),
+        ("0".repeat(70_000) + "..3", "512 bytes"),
+    ] {
+        let output = run(&list);
+
+        assert_eq!(code(&output), 64);
+        assert!(err(&output).contains(limit));
+    }
+    assert_eq!(code(&run("0..4095,0..4095,7")), 0);
+}
