@@ -125,7 +125,7 @@ impl Transport {
 
         if is_archived(&text) {
             return Err(Error::config(format!(
-                "the object {path} on {host} is archived, and cannot be read: exclude the folder leasehold from the lifecycle rules, and restore the object"
+                "the object {path} on {host} is archived, and cannot be read: limit the lifecycle rules to other folders than leasehold, and restore the object"
             )));
         }
 

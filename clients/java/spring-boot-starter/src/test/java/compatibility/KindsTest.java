@@ -76,6 +76,7 @@ class KindsTest extends Fixture {
 
     assertThat(locks.getPool("gpu", 1).acquireAsync().get().name()).isEqualTo("gpu:0");
     assertThat(locks.getPool("gpu", 1, DEFAULTS).tryAcquireAsync().get()).isEmpty();
+    assertThat(locks.getPool("cpu", 2).several(2).withLock(Hold::members)).contains("0", "1");
   }
 
   @Test
