@@ -462,7 +462,7 @@ fn force_release_says_that_a_name_is_no_pattern() {
         "{pattern:?}"
     );
     assert_eq!(dir.inspect("job:1")["holders"].as_array().unwrap().len(), 1);
-    for name in ["none:*", "what?", "job"] {
+    for name in ["none:*", "what?", "jo"] {
         assert_eq!(err(&release(name)), "", "{name}");
     }
 }

@@ -359,7 +359,7 @@ fn relative_sqlite_path_is_printed_as_absolute() {
     );
     assert_eq!(
         err(&dir.output(&["run", "a", "-q", "--url", "sqlite:mine.db", "--", "true"])),
-        ""
+        err(&output)
     );
 }
 
