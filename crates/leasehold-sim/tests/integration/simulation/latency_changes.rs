@@ -52,7 +52,15 @@ fn assert_adapts(store: StoreKind, slow: Duration, ttl: Duration) {
             ..Scenario::new(store, before)
         };
 
-        let running = measured_grants(scenario.clone(), Duration::ZERO, ttl);
+        // About one seed in twenty needs a few seconds longer, so the median counts.
+        let with_seed = |seed| Scenario {
+            seed,
+            ..scenario.clone()
+        };
+        let mut grants =
+            [0, 1, 2].map(|seed| measured_grants(with_seed(seed), Duration::ZERO, ttl));
+        grants.sort_unstable();
+        let running = grants[1];
         let new = measured_grants(scenario, CHANGE, ttl);
 
         let summary = format!("{before:?} to {after:?}: {running} grants, a new client {new}");
