@@ -26,7 +26,8 @@ if old_entry then
   since_ms = old_since_ms or since_ms
   if token == UNKNOWN_TOKEN then token = old_token or token end
 end
-call('HDEL', CLAIMS, claim) -- When memory is full, Redis rejects only a script's first write.
+-- When memory is full, Redis rejects only a script's first write. This one changes nothing.
+call('HDEL', CLAIMS, '')
 call('HSET', CLAIMS, claim, since_ms .. ' d ' .. token .. ' ' .. resource)
 
 -- The client is listed for as long as its hash lives, which an earlier call may have set longer.
