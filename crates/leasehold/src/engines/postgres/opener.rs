@@ -256,13 +256,19 @@ impl PgOpener {
         if let Some(tls) = &self.target.tls
             && config.get_ssl_mode() != SslMode::Disable
         {
+            let tls = tls.for_attempt();
             let tls_error = match config.connect(tls.clone()).await {
                 Ok((client, connection)) => {
                     return Ok((client, Arc::clone(self).io_task(connection)));
                 }
                 Err(error) => error,
             };
-            if config.get_ssl_mode() != SslMode::Prefer || !errors::rejects_tls(&tls_error) {
+            // A server without TLS has already refused this login in plain text.
+            let was_refused = tls_error.code().is_some() && !tls.is_offered();
+            if config.get_ssl_mode() != SslMode::Prefer
+                || was_refused
+                || !errors::rejects_tls(&tls_error)
+            {
                 return Err(tls_error);
             }
 

@@ -11,6 +11,7 @@ use rustls::{ClientConfig, ProtocolVersion, SupportedCipherSuite};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
@@ -23,6 +24,8 @@ pub(super) struct Tls {
     /// True if the login must be bound to the server's certificate.
     binds_channel: bool,
     requires_tls13: bool,
+    /// Set once a server has agreed to TLS.
+    is_offered: Arc<AtomicBool>,
 }
 
 pub(super) struct Connector {
@@ -68,7 +71,20 @@ impl Tls {
             config,
             binds_channel,
             requires_tls13: libpq.requires_tls13,
+            is_offered: Arc::default(),
         })
+    }
+
+    /// Returns a copy for one connection, which knows whether its own server offers TLS.
+    pub(super) fn for_attempt(&self) -> Tls {
+        Tls {
+            is_offered: Arc::default(),
+            ..self.clone()
+        }
+    }
+
+    pub(super) fn is_offered(&self) -> bool {
+        self.is_offered.load(Ordering::Relaxed)
     }
 }
 
@@ -98,9 +114,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> TlsConnect<S> for Conne
                         config,
                         binds_channel,
                         requires_tls13,
+                        is_offered,
                     },
                 host,
             } = self;
+            is_offered.store(true, Ordering::Relaxed);
             let inner = TlsConnector::from(config).connect(host, stream).await?;
 
             // Checking after the handshake is early enough, since the login has not been sent yet.
