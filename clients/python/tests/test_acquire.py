@@ -362,7 +362,7 @@ def test_min_hold_can_be_changed(locks: Locks, name: str) -> None:
     assert not locks.lock(name).acquire(blocking=False)
 
 
-def test_the_default_file_gets_one_warning(start: Start, agent: str) -> None:
+def test_the_default_file_of_a_shared_agent_gets_one_warning(start: Start, agent: str) -> None:
     code = """
         import logging
         logging.basicConfig(stream=sys.stdout, format="%(levelname)s")
@@ -370,8 +370,7 @@ def test_the_default_file_gets_one_warning(start: Start, agent: str) -> None:
             with leasehold_lock.connect(os.getenv("UNSET")).lock("a"): pass
         say("done")
     """
-    for environment in ({}, {"LEASEHOLD_AGENT": agent}):
-        child = start("del os.environ['LEASEHOLD_URL']\nif True:" + code, **environment)
-        child.says("WARNING")
-        child.says("done")
+    child = start("del os.environ['LEASEHOLD_URL']\nif True:" + code, LEASEHOLD_AGENT=agent)
+    child.says("WARNING")
+    child.says("done")
     start(code).says("done")

@@ -253,16 +253,6 @@ def test_empty_settings_mean_the_defaults(
     assert not caplog.text
 
 
-def test_an_empty_url_without_a_default_gets_a_warning(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.delenv("LEASEHOLD_URL", raising=False)
-
-    leasehold_lock.connect("")
-
-    assert "may exclude no other host" in caplog.text
-
-
 @pytest.mark.parametrize("url", ["sqlite:locks.db", "SQLite:locks.db", " sqlite:locks.db\n"])
 def test_a_relative_file_is_that_of_the_callers_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, url: str

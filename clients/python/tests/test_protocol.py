@@ -152,8 +152,8 @@ def test_a_terminal_blocks_again_after_an_agent_has_used_it() -> None:
         os.close(end)
 
 
-def test_an_agent_without_a_store_of_its_own_uses_that_of_its_user(pipes: Pipes, name: str) -> None:
-    assert pipes.ask(id=1, do="hello", version=2)["version"] == 2
+def test_sqlite_without_a_path_is_the_file_of_the_user(pipes: Pipes, name: str) -> None:
+    assert pipes.ask(id=1, do="hello", version=2, url="sqlite:")["version"] == 2
     assert "token" in pipes.ask(id=2, do="acquire", name=name)
 
 

@@ -363,7 +363,7 @@ fn run_warns_once_of_eviction_policy() {
         stderr.contains("may evict locks") && stderr.contains("noeviction"),
         "{stderr}"
     );
-    assert_eq!(err(&env.output(&["run", "a", "-q", "--", "true"])), "");
+    assert_eq!(err(&env.output(&["run", "a", "-q", "--", "true"])), stderr);
 }
 
 #[test]

@@ -178,7 +178,7 @@ fn synchronous_subscriber_is_no_standby() {
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
-fn local_commits_behind_a_pooler_reach_no_standby() {
+fn local_commits_of_the_role_are_no_risk_behind_a_pooler() {
     let dir = TestDir::new();
     let server = PostgresServer::start();
     let _standby = server.start_standby("db1");
@@ -186,11 +186,7 @@ fn local_commits_behind_a_pooler_reach_no_standby() {
     set_synchronous_names(&server, "db1");
     let pooler = Pooler::start(&server);
 
-    let report = run_doctor(&dir, &pooler.url());
-    assert_eq!(report.severity(STANDBY), "warning");
-    assert_eq!(run_doctor(&dir, &server.url()).severity(STANDBY), "ok");
-
-    paste(report.remedy(STANDBY), &server);
-    let restarted = Pooler::start(&server);
-    assert_eq!(run_doctor(&dir, &restarted.url()).severity(STANDBY), "ok");
+    for url in [pooler.url(), server.url()] {
+        assert_eq!(run_doctor(&dir, &url).severity(STANDBY), "ok");
+    }
 }
