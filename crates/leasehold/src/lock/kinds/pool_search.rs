@@ -22,7 +22,7 @@ const EARLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two rounds is the time since the waiter's turn began divided by this, within
 /// the limits below. Its time in the queue does not count, or each pause would lengthen the next.
 const PAUSE_DIVISOR: u32 = 20;
-const MIN_PAUSE_INTERVAL: Duration = Duration::from_millis(20);
+const MIN_PAUSE_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_PAUSE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time between two attempts once a round has failed: 200 a second, or 5 if they are costly.
