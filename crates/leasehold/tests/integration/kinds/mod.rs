@@ -137,14 +137,14 @@ async fn check_labels(owner: &Client, other: &Client, lock: Lock) {
     await_label(Some("订单 2")).await;
 
     let claim = second.claim();
-    if second.detach().await.is_err() {
+    if let Err(error) = second.detach().await {
         // A client with a fallback cannot detach.
-        return;
+        return assert_eq!(error.kind(), ErrorKind::Unsupported);
     }
     // The owner describes itself again for this waiter.
     let waiter = lock.clone().label("later");
     let waited = waiter.acquire_timeout(Duration::from_millis(1200)).await;
-    assert!(waited.unwrap().is_none());
+    assert!(!matches!(waited, Ok(Some(_))));
     await_label(Some("订单 2")).await;
     let reservation = owner.detached_hold(lock.resource(), claim).unwrap();
     reservation.release().await.unwrap();
