@@ -26,6 +26,7 @@ from redis.retry import Retry
 from conformance.ports import free_port
 from conftest import LIMIT, SHORT_TTL, Start, eventually, has_exited
 from drop_in import STYLES, Application
+from leasehold_lock.compat import _scripts, _waiter
 from leasehold_lock.compat.redis import Lock, url_of
 
 Client = redis.Redis
@@ -133,6 +134,44 @@ def test_a_forgotten_lock_stays_held_until_its_timeout(client: Client, name: str
     gc.collect()
     with Lock(client, name, blocking_timeout=LIMIT):
         assert time.monotonic() - begun >= 1
+
+
+@pytest.mark.parametrize("timeout", [10, 600, None])
+def test_a_free_lock_covers_its_timeout_without_setting_the_expiry(
+    client: Client, name: str, timeout: int | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lock = Lock(client, name, timeout=timeout)
+    with lock:
+        pass
+    # A slow machine would make the client check its grant.
+    monkeypatch.setattr(_waiter, "_PROMPT_GRANT_LIMIT", math.inf)
+    monkeypatch.setattr(_waiter, "_LONG_TTL_MARGIN", 5.0)
+    monkeypatch.setattr(_waiter, "_EXPIRY_TOLERANCE", 5.0)
+    monkeypatch.setattr(_scripts, "SET_EXPIRY", "return redis.error_reply('one more round trip')")
+
+    began = time.monotonic()
+    with lock:
+        time_left: Any = client.pttl(name)
+        assert time_left / 1000 + time.monotonic() - began > (timeout or 86_399)
+
+    assert not client.exists(name)
+
+
+@pytest.mark.parametrize("timeout", [10, 600])
+def test_a_brief_hold_whose_key_was_taken_over_is_not_owned(
+    client: Client, name: str, timeout: int
+) -> None:
+    lock = Lock(client, name, timeout=timeout)
+    with lock:
+        pass
+    assert lock.acquire()
+    client.set(name, "other")
+
+    with pytest.raises(LockNotOwnedError):
+        lock.release()
+
+    assert client.get(name) == b"other"
+    assert not lock.acquire(blocking=False)
 
 
 def test_a_name_may_be_bytes_or_a_number(client: Client, name: str) -> None:
