@@ -4,7 +4,7 @@
 //! user's command shares it. A caller normally waits for its line, which keeps the messages in
 //! order with the command's output, but it waits only briefly.
 
-use crate::os::signals;
+use crate::os::{files, signals};
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -16,6 +16,9 @@ const WRITE_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// How long the exit of the process waits for the remaining lines.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long a process without locks waits for a log that makes no progress.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Further lines are only counted, since an agent may run for months beside a stalled log.
 const MAX_PENDING_LINES: usize = 10_000;
@@ -66,6 +69,30 @@ pub fn flush_before_exit() {
 
     let timeout = deadline.saturating_duration_since(Instant::now());
     drop(wait_until_written(lock_queue(), timeout));
+}
+
+/// Waits for the remaining lines for as long as the log is being read. They may say why a job has
+/// ended. Call it only once no lock depends on this process.
+pub fn drain() {
+    // A pipe has room for a line only after a whole page of it has been read.
+    let progress = || (lock_queue().lines.len(), files::unread_stderr_bytes());
+    let mut last_progress = progress();
+    let mut deadline = Instant::now() + STALL_TIMEOUT;
+
+    while Instant::now() < deadline {
+        if wait_until_written(lock_queue(), WRITE_TIMEOUT)
+            .lines
+            .is_empty()
+        {
+            return;
+        }
+
+        let current = progress();
+        if current != last_progress {
+            last_progress = current;
+            deadline = Instant::now() + STALL_TIMEOUT;
+        }
+    }
 }
 
 fn lock_queue() -> MutexGuard<'static, Queue> {

@@ -272,6 +272,32 @@ fn lock_names(count: usize) -> Vec<String> {
         .collect()
 }
 
+#[test]
+#[cfg(target_os = "linux")]
+fn run_rejects_more_names_than_its_environment_holds() {
+    let dir = TestDir::new();
+    // This stack allows the arguments and the environment 512 KiB.
+    let run = |count: usize, url: &str| {
+        let script = "ulimit -s 2048 && exec \"$0\" \"$@\"";
+        let mut run = std::process::Command::new("sh");
+        run.args(["-c", script, env!("CARGO_BIN_EXE_leasehold"), "run"]);
+        run.args(["--ttl", "10m", "--url", url])
+            .args(lock_names(count));
+        run.args(["--", "true"]).output().unwrap()
+    };
+    let file = dir.path("many.db");
+    let url = format!("sqlite:{}", file.display());
+
+    let rejected = run(3000, &url);
+
+    assert_eq!(code(&rejected), 64, "{}", err(&rejected));
+    assert!(err(&rejected).contains("3000 locks do not fit"));
+    assert!(!file.exists());
+
+    let accepted = run(1500, &url);
+    assert_eq!(code(&accepted), 0, "{}", err(&accepted));
+}
+
 /// Returns how many connections the server has accepted, including the one for this query.
 fn connection_count(server: &Server) -> u64 {
     let stats = server.query("INFO stats");

@@ -4,6 +4,7 @@ use crate::support::{Process, TestDir, code, err, out, wait_for, wait_for_file};
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use std::io::{PipeReader, PipeWriter, Read, Write, pipe};
 use std::process::Stdio;
+use std::time::Duration;
 
 /// A log whose buffer is full, so that each write to it blocks.
 struct StalledLog {
@@ -125,6 +126,32 @@ fn messages_arrive_once_the_log_is_read_again() {
             .unwrap_or_else(|| panic!("{}", text.trim()))
     };
     assert!(position("waiting") < position("terminating the command"));
+}
+
+#[test]
+fn slow_log_gets_the_last_message_after_the_release() {
+    let dir = TestDir::new();
+    let log = StalledLog::new();
+    let script = "touch started; exec sleep 600";
+    let args = ["run", "a", "--max-runtime", "1s", "--", "sh", "-c", script];
+    let mut job = log.start(&dir, &args);
+    wait_for_file(&dir.path("started"));
+    wait_for("the release", || {
+        (count(&dir, "holders") == 0).then_some(())
+    });
+    let StalledLog { mut reader, writer } = log;
+    drop(writer);
+
+    // The reader frees no page of the pipe for longer than the process waits for a stalled log.
+    for _ in 0..24 {
+        reader.read_exact(&mut [0; 32]).unwrap();
+        std::thread::sleep(Duration::from_millis(500));
+    }
+    let mut text = String::new();
+    reader.read_to_string(&mut text).unwrap();
+
+    assert_eq!(job.wait().code(), Some(124));
+    assert!(text.contains("terminating the command"), "{}", text.trim());
 }
 
 #[test]

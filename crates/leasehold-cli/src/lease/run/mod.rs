@@ -5,8 +5,9 @@
 //! the locks. `elect` repeats this after a loss.
 //!
 //! An *outer run* is a `leasehold run` whose command started this one. If it holds the same lock,
-//! this run *joins* its hold, and learns of it from the variables that `command_env` sets.
+//! this run *joins* its hold, and learns of it from the variables of its `environment`.
 
+mod environment;
 mod locks;
 mod metrics;
 mod missing_interpreter;
@@ -20,7 +21,6 @@ pub use missing_interpreter::explain_not_found;
 pub use plan::{Leftovers, RunPlan, program_name};
 
 use super::acquire::LockClient;
-use super::nested::{self, OuterLock};
 use super::set::{Lease, LeaseSet, LeaseSource};
 use crate::args::options::Share;
 use crate::keeper::handle::KeeperHandle;
@@ -31,7 +31,7 @@ use crate::os::{self, Pid};
 use crate::output::exit::Code;
 use crate::output::fault::{Fault, os_fault};
 use crate::output::file::write_file;
-use crate::output::stderr::print_message;
+use crate::output::stderr::{self, print_message};
 use crate::output::stdout::to_json;
 use crate::output::view::millis;
 use crate::store::client::block_on;
@@ -55,6 +55,7 @@ pub fn run(plan: &RunPlan) -> Code {
 
     report.exit_code = Some(code);
     write_files(plan, &report);
+    stderr::drain();
     code
 }
 
@@ -67,6 +68,7 @@ fn try_run(plan: &RunPlan, report: &mut RunReport) -> Result<Code, Fault> {
 
     reject_local_cooldown(&plan.store, plan.request.lock.min_hold)?;
     let store = Store::choose(&plan.store)?;
+    environment::check_size(plan, &store)?;
 
     block_on(async {
         loop {
@@ -226,37 +228,11 @@ fn start_keeper(
         more_claims: set.claims().split_off(1),
     };
 
-    KeeperHandle::start(&setup, &plan.command, &command_env(plan, store, set))
-}
-
-fn command_env(plan: &RunPlan, store: &Store, set: &LeaseSet) -> Vec<(String, String)> {
-    let entry = |lease: &Lease| OuterLock {
-        name: lease.name.clone(),
-        store: nested::encode_store(store, lease.partial_permits),
-        context_hash: store.context_hash(),
-        exact_fingerprint: store.exact_fingerprint(),
-        claim: lease.claim.clone(),
-        token: lease.token,
-        ttl_ms: millis(lease.ttl),
-        kill_on_loss: plan.kill_on_loss,
-    };
-
-    // A joined lock already has its entry among those of the outer runs.
-    let is_new = |lease: &&Lease| !matches!(lease.source, LeaseSource::Outer(_));
-    let mut held = nested::outer_locks().to_vec();
-    held.extend(set.iter().filter(is_new).map(entry));
-
-    let mut variables = nested::encode_variables(&held);
-    variables.extend([
-        ("LEASEHOLD_NAME".into(), set.first().name.clone()),
-        ("LEASEHOLD_TOKEN".into(), set.first().token.to_string()),
-        ("LEASEHOLD_CLAIM".into(), set.first().claim.clone()),
-    ]);
-    let members: Vec<&str> = set.iter().filter_map(Lease::member).collect();
-    if !members.is_empty() {
-        variables.push(("LEASEHOLD_MEMBER".into(), members.join(",")));
-    }
-    variables
+    KeeperHandle::start(
+        &setup,
+        &plan.command,
+        &environment::variables(plan, store, set),
+    )
 }
 
 /// Returns the hold to release if this process is killed; `None` for a lock of another process.

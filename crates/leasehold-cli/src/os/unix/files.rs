@@ -65,3 +65,8 @@ pub fn is_output_piped() -> bool {
     let kind = fstat(rustix::stdio::stdout()).map(|stat| FileType::from_raw_mode(stat.st_mode));
     matches!(kind, Ok(FileType::Fifo | FileType::Socket))
 }
+
+/// Returns how many bytes in the pipe of stderr its reader has not read; `None` if that is unknown.
+pub fn unread_stderr_bytes() -> Option<u64> {
+    rustix::io::ioctl_fionread(rustix::stdio::stderr()).ok()
+}

@@ -38,3 +38,8 @@ pub fn is_output_piped() -> bool {
     // SAFETY: the call only inspects the handle, and fails if there is none.
     unsafe { GetFileType(io::stdout().as_raw_handle()) == FILE_TYPE_PIPE }
 }
+
+/// Returns `None`, since only the reader of a pipe can tell how many bytes it has not read.
+pub fn unread_stderr_bytes() -> Option<u64> {
+    None
+}
