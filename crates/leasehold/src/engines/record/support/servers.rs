@@ -8,6 +8,7 @@ use crate::url::settings::{self, decode};
 use crate::url::{CredentialSource, Url};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use leasehold_core::Instant;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -110,17 +111,24 @@ impl Servers {
         let mut has_failed = vec![false; count];
         let mut retries = VecDeque::new();
         let mut delay = RetryDelay::up_to(max_delay);
+        // The latest server's first lookup while it is pending, and the end of its step.
+        let mut first_lookup: Option<(usize, Instant)> = None;
 
         loop {
             if let Some(index) = queue.pop_front() {
                 self.next.store(index + 1, Ordering::Relaxed);
                 lookups.push(self.resolve(runtime, index));
+                if !has_failed[index] {
+                    first_lookup = Some((index, runtime.now() + STEP_TIMEOUT));
+                }
             }
 
-            // A slow lookup continues, but holds up neither the next server nor a retry.
+            // A slow lookup continues, but holds up the next server or a retry for only one step.
+            // An earlier retry of a silent server would delay a name that was about to resolve.
             let has_tried_all = queue.is_empty();
             let timeout = if has_tried_all {
-                delay.current()
+                let step_left = first_lookup.map(|(_, end)| end.since(runtime.now()));
+                delay.current().max(step_left.unwrap_or_default())
             } else {
                 STEP_TIMEOUT
             };
@@ -133,6 +141,7 @@ impl Servers {
                 continue;
             };
 
+            first_lookup.take_if(|(pending, _)| *pending == index);
             let host = &self.hosts[index];
             let opened = match addresses {
                 Err(error) => Some(Err(dial::connect_error(host, error))),
