@@ -39,7 +39,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn snapshot(&self) -> Result<StoreSnapshot, Error> {
         let driver = self.session.driver();
-        driver.wake().await?;
+        driver.wake(None).await?;
 
         // The generation changes when the store may have lost its data. It is read before and after
         // the locks, to detect a change in between.
@@ -69,7 +69,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn location(&self) -> Result<String, Error> {
         let driver = self.session.driver();
-        driver.wake().await?;
+        driver.wake(None).await?;
         driver
             .call(CALL_TIMEOUT, |deadline| driver.engine().location(deadline))
             .await

@@ -5,6 +5,7 @@
 #[cfg(test)]
 mod tests {
     use crate::client::Client;
+    use crate::error::ErrorKind;
     use leasehold_testkit::mysql::MysqlServer;
     use leasehold_testkit::postgres::PostgresServer;
     use leasehold_testkit::proxy::Proxy;
@@ -38,8 +39,20 @@ mod tests {
             proxy.forget_connections();
 
             let lock = client.mutex("b").unwrap();
-            let guard = lock.acquire_timeout(Duration::from_secs(2)).await;
+            let guard = lock.acquire_timeout(Duration::from_secs(20)).await;
             assert!(guard.unwrap().is_some());
+        };
+        // If the call outlasted its timeout, the replacement would let it succeed.
+        let with_short_timeout = async {
+            let (proxy, client) = idle_client(url, port, "f").await;
+            proxy.forget_connections();
+
+            let lock = client.mutex("f").unwrap();
+            let error = lock.acquire_timeout(Duration::from_millis(200)).await;
+            assert_eq!(error.unwrap_err().kind(), ErrorKind::Unavailable);
+
+            let next = lock.acquire_timeout(Duration::from_secs(20)).await;
+            assert!(next.unwrap().is_some());
         };
         // A live connection must be kept, since the password may have expired.
         let without_new_login = async {
@@ -74,6 +87,7 @@ mod tests {
         tokio::join!(
             non_blocking,
             with_timeout,
+            with_short_timeout,
             without_new_login,
             slow_without_new_login,
             closed_while_asleep

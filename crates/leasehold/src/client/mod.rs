@@ -257,7 +257,7 @@ impl Client {
     async fn read_all(&self) -> Result<StoreSnapshot, Error> {
         let driver = self.session.driver();
         let engine = Arc::clone(driver.engine());
-        driver.wake().await?;
+        driver.wake(None).await?;
 
         // The engine gets the short deadline, so that a silent store fails early. Redis and Redlock
         // list in steps, and give each step that long. `LIST_TIMEOUT` bounds all steps together.
@@ -409,7 +409,7 @@ impl Client {
 
         let driver = self.session.driver();
         let engine = Arc::clone(driver.engine());
-        driver.wake().await?;
+        driver.wake(Some(&resource)).await?;
         driver
             .call(CALL_TIMEOUT, |deadline| {
                 engine.resize(resource, permits, deadline)

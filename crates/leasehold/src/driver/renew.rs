@@ -41,7 +41,7 @@ impl Driver {
     /// Sends a renewal and waits for its reply.
     pub(crate) async fn renew(&self, request: Request) -> Result<RenewReply, Error> {
         let resource = request.resource.clone();
-        self.wake().await?;
+        self.wake(Some(&resource)).await?;
         let reply = self.call(self.engine.by_claim_timeout(), |deadline| {
             self.replies.renew(
                 &*self.engine,

@@ -1,4 +1,4 @@
-//! Gives the first call of an idle client the time to reconnect to its store.
+//! Gives a call the time for a connection that has slept, or that is still being opened.
 //!
 //! A database that has scaled to zero may take longer to start than a request may take. And a lease
 //! counts from when its request was sent, so the connection has to come first.
@@ -7,6 +7,7 @@ use super::{Driver, WaitLimit};
 use crate::engine::EngineFuture;
 use crate::error::Error;
 use futures_util::future::{Either, select};
+use leasehold_core::ResourceName;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -17,8 +18,8 @@ const MIN_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// first name server is down.
 const MIN_LOOKUP_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// Once that time is over, a call checks this often whether it is waiting for a name.
-const LOOKUP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// After its timeout, a call checks this often what it is waiting for.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Ends an acquire at once, and as any other timeout does, so that observers learn of it.
 const EXPIRED_TIMEOUT: Duration = Duration::from_millis(1);
@@ -28,28 +29,30 @@ enum Wakeup {
     Failed,
     /// The attempt continues, but still waits for the lookup that this describes.
     SlowLookup(String),
+    /// The attempt continues, and is no reason to outlast the call's timeout.
+    TimedOut,
 }
 
 impl Driver {
-    /// Waits for one attempt to connect, if the engine has let its connection sleep. If that fails,
-    /// the request that follows reports the cause.
+    /// Waits for one attempt to connect, if the engine needs one. If that fails, the request that
+    /// follows reports the cause.
     ///
     /// # Errors
     /// Unavailable if the lookup of the store's name takes too long.
-    pub(crate) async fn wake(&self) -> Result<(), Error> {
-        let Some(attempt) = self.engine.wake() else {
+    pub(crate) async fn wake(&self, resource: Option<&ResourceName>) -> Result<(), Error> {
+        let Some(attempt) = self.engine.wake(resource) else {
             return Ok(());
         };
 
         match self.await_wakeup(attempt, Duration::ZERO).await {
-            Wakeup::Connected | Wakeup::Failed => Ok(()),
+            Wakeup::Connected | Wakeup::Failed | Wakeup::TimedOut => Ok(()),
             Wakeup::SlowLookup(lookup) => Err(Error::slow_lookup(&lookup)),
         }
     }
 
     /// Like [`Driver::wake`], and returns what is left of `limit`.
-    pub(super) async fn wake_within(&self, limit: WaitLimit) -> WaitLimit {
-        let Some(attempt) = self.engine.wake() else {
+    pub(super) async fn wake_within(&self, resource: &ResourceName, limit: WaitLimit) -> WaitLimit {
+        let Some(attempt) = self.engine.wake(Some(resource)) else {
             return limit;
         };
         let timeout = match limit {
@@ -65,10 +68,10 @@ impl Driver {
         let min_timeout = match self.await_wakeup(attempt, timeout).await {
             Wakeup::Connected => MIN_WAIT_TIMEOUT,
             Wakeup::Failed => Duration::ZERO,
-            Wakeup::SlowLookup(_) if matches!(limit, WaitLimit::Probe(_)) => {
+            Wakeup::SlowLookup(_) | Wakeup::TimedOut if matches!(limit, WaitLimit::Probe(_)) => {
                 return WaitLimit::Probe(EXPIRED_TIMEOUT);
             }
-            Wakeup::SlowLookup(_) => return WaitLimit::For(EXPIRED_TIMEOUT),
+            Wakeup::SlowLookup(_) | Wakeup::TimedOut => return WaitLimit::For(EXPIRED_TIMEOUT),
         };
         let elapsed = self.runtime.now().since(started);
 
@@ -82,9 +85,11 @@ impl Driver {
         }
     }
 
-    /// The call's `timeout` limits only the wait for a name, and not that for a waking database.
+    /// The call's `timeout` does not limit the wait for a database that may be starting, but only
+    /// that for its name. A non-blocking call has a timeout of zero, and always awaits the attempt.
     async fn await_wakeup(&self, mut attempt: EngineFuture<()>, timeout: Duration) -> Wakeup {
-        let mut delay = timeout.max(MIN_LOOKUP_TIMEOUT);
+        let lookup_deadline = self.runtime.now() + timeout.max(MIN_LOOKUP_TIMEOUT);
+        let mut delay = timeout;
         loop {
             match select(&mut attempt, pin!(self.runtime.sleep_anywhere(delay))).await {
                 Either::Left((Ok(()), _)) => return Wakeup::Connected,
@@ -92,10 +97,15 @@ impl Driver {
                 Either::Right(_) => {}
             }
 
-            if let Some(lookup) = self.runtime.lookups().describe_slow() {
+            if !timeout.is_zero() && !self.engine.may_be_starting() {
+                return Wakeup::TimedOut;
+            }
+            if self.runtime.now() >= lookup_deadline
+                && let Some(lookup) = self.runtime.lookups().describe_slow()
+            {
                 return Wakeup::SlowLookup(lookup);
             }
-            delay = LOOKUP_CHECK_INTERVAL;
+            delay = CHECK_INTERVAL;
         }
     }
 }

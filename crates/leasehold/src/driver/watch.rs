@@ -38,7 +38,7 @@ impl Driver {
     pub(crate) async fn inspect(&self, resource: &ResourceName) -> Result<Inspection, Error> {
         let engine = Arc::clone(&self.engine);
         let resource = resource.clone();
-        self.wake().await?;
+        self.wake(Some(&resource)).await?;
         self.call(READ_TIMEOUT, |io_deadline| {
             engine.inspect(resource, io_deadline)
         })

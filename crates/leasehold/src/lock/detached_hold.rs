@@ -335,7 +335,7 @@ impl DetachedHold {
             Operation::Release(mode),
         );
 
-        driver.wake().await?;
+        driver.wake(Some(&self.resource)).await?;
         let reply = driver.call(driver.engine().by_claim_timeout(), |deadline| {
             driver.replies().release(
                 &**driver.engine(),

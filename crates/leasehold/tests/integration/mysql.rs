@@ -432,7 +432,8 @@ async fn closed_clients_leave_no_aborted_connection() {
     for _ in 0..10 {
         let url = app_url(&server).replace("root@", "app@");
         let client = Client::connect(&url).await.unwrap();
-        acquire(&client, "a").await.release().await.unwrap();
+        // The second lock starts another connection, whose setup outlasts the holds.
+        let _guards = [acquire(&client, "a").await, acquire(&client, "b").await];
         client.shutdown().await;
     }
     let sessions = "SELECT id FROM information_schema.processlist WHERE user = 'app'";

@@ -94,8 +94,8 @@ fn local_hand_off_uses_the_spare_tokens_of_the_grant() {
     assert_eq!(sim.events(), [7, 8].map(|n| Event::Granted(token(n))));
 }
 
-#[test]
-fn claim_that_needs_a_renewal_sends_no_extension() {
+/// Each policy comes with its `full_ttl`.
+fn policies_that_renew_first() -> [(HoldPolicy, bool); 3] {
     let plain = HoldPolicy::with_ttl(TTL);
     let fixed = HoldPolicy {
         renew: Renewal::Off,
@@ -105,10 +105,56 @@ fn claim_that_needs_a_renewal_sends_no_extension() {
         durability: crate::Durability::Replicas(1),
         ..plain
     };
+    [(plain, true), (fixed, false), (durable, false)]
+}
 
-    for (policy, full_ttl) in [(plain, true), (fixed, false), (durable, false)] {
+#[test]
+fn claim_that_needs_a_renewal_sends_no_extension() {
+    for (policy, full_ttl) in policies_that_renew_first() {
         let waiter = TimedHolder::new(Wait::Until(Instant::FAR), policy, full_ttl);
 
         assert_eq!(next_in_line(waiter).maybe_request(), None);
+    }
+}
+
+/// Queues a claim that may renew later, and pushes its grant after `wait`.
+fn grant_after(wait: Duration, policy: HoldPolicy, full_ttl: bool) -> TimedHolder {
+    let mut sim = TimedHolder::new(Wait::Until(Instant::FAR), policy, full_ttl);
+    sim.holder.params.may_renew_later = true;
+    let first = sim.request();
+    sim.claim_reply(first.no, ClaimReply::Queued(blocker(60_000)));
+    sim.advance(wait);
+    sim.events();
+
+    push_grant(&mut sim, first.no);
+    sim
+}
+
+#[test]
+fn only_a_brief_wait_lets_work_start_before_the_renewal() {
+    let default_ttl = HoldPolicy::default().ttl;
+    let cases = [
+        (default_ttl, 999, true),
+        (default_ttl, 1000, false),
+        (TTL, 499, true),
+        (TTL, 500, false),
+    ];
+
+    for (ttl, wait_ms, is_brief) in cases {
+        let wait = Duration::from_millis(wait_ms);
+        let mut sim = grant_after(wait, HoldPolicy::with_ttl(ttl), false);
+
+        assert_eq!(sim.events() == [Event::Granted(token(7))], is_brief);
+        assert!(sim.holder.deadline().unwrap() < sim.now + ttl * 3 / 4);
+        assert!(matches!(sim.request().verb, Verb::Renew { .. }));
+    }
+}
+
+#[test]
+fn claim_that_needs_a_renewal_never_renews_later() {
+    for (policy, full_ttl) in policies_that_renew_first() {
+        let mut sim = grant_after(Duration::from_millis(10), policy, full_ttl);
+
+        assert_eq!(sim.events(), []);
     }
 }

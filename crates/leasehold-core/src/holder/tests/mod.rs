@@ -61,6 +61,7 @@ fn params(wait: Wait, policy: HoldPolicy, full_ttl: bool) -> Start {
         timing,
         wait,
         full_ttl,
+        may_renew_later: false,
         spare: 0,
         pause: Duration::ZERO,
         seed: 3,

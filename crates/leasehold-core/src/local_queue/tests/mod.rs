@@ -90,6 +90,7 @@ fn options(policy: HoldPolicy) -> QueueOptions {
         timing: Timing::default(),
         waits: true,
         full_ttl: false,
+        may_renew_later: false,
     }
 }
 
@@ -422,6 +423,7 @@ impl Process {
             confirmation,
             timing,
             full_ttl,
+            may_renew_later,
             ..
         } = self.options;
         Start {
@@ -432,6 +434,7 @@ impl Process {
             timing,
             wait: Wait::Once,
             full_ttl,
+            may_renew_later,
             spare: 0,
             pause: Duration::ZERO,
             seed: 0,

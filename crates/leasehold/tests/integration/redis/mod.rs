@@ -11,6 +11,7 @@ mod foreign_keys;
 mod list;
 mod outages;
 mod permissions;
+mod permits;
 mod queue;
 mod races;
 mod recovery;

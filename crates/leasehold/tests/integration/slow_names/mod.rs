@@ -8,6 +8,7 @@ use crate::support::scenarios::until;
 use crate::support::stopwatch::Stopwatch;
 use leasehold::runtime::test_resolver;
 use leasehold::{Client, ErrorKind};
+use leasehold_testkit::etcd::EtcdServer;
 use leasehold_testkit::postgres::PostgresServer;
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::redis::RedisServer;
@@ -247,6 +248,51 @@ async fn new_cluster_client_does_not_wait_for_a_dead_name() {
     assert!(started.elapsed() < WITHOUT_LOOKUP_LIMIT);
     let lock = client.mutex(&*cluster.name_on_shard(1, 1)).unwrap();
     assert!(lock.try_acquire().await.unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn request_waits_for_the_slow_name_of_its_cluster_node() {
+    let cluster = RedisCluster::start(0);
+    let names = stores::announce_names(&cluster);
+    names[2].resolve_after(SLOW);
+    let client = Client::connect(&cluster.url()).await.unwrap();
+    let lock = client.mutex(&*cluster.name_on_shard(2, 1)).unwrap();
+
+    let (acquired, inspected) =
+        tokio::join!(lock.try_acquire(), client.inspect(lock.resource().as_str()));
+
+    assert!(acquired.unwrap().is_some());
+    inspected.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_name_of_a_cluster_node_does_not_outlast_a_timeout() {
+    let cluster = RedisCluster::start(0);
+    let names = stores::announce_names(&cluster);
+    names[2].time_out();
+    let client = Client::connect(&cluster.url()).await.unwrap();
+    let lock = client.mutex(&*cluster.name_on_shard(2, 1)).unwrap();
+    let stopwatch = Stopwatch::start();
+
+    let result = lock.acquire_timeout(Duration::from_millis(200)).await;
+
+    assert_eq!(result.unwrap_err().kind(), ErrorKind::Unavailable);
+    assert!(stopwatch.elapsed() < SLOW);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn silent_server_is_not_retried_before_the_last_name() {
+    let server = EtcdServer::start();
+    let silent = Proxy::for_port(server.port());
+    silent.black_hole(true);
+    let last = Name::new();
+    last.resolve_after(Duration::from_millis(80));
+    let hosts = [Name::new().at(silent.port()), last.at(server.port())];
+
+    let connected = Client::connect(&format!("etcd://{}", hosts.join(","))).await;
+
+    connected.unwrap();
+    assert_eq!(silent.connection_count(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -25,6 +25,8 @@ struct State {
     access_until: Instant,
     /// The connections that are asleep, or in their first attempt since.
     sleepers: usize,
+    /// Those of them that are still open, and only need a check.
+    open_sleepers: usize,
     /// The connections that are up.
     connections: usize,
     has_connected: bool,
@@ -41,6 +43,7 @@ impl Activity {
                 used_at: now,
                 access_until: now,
                 sleepers: 0,
+                open_sleepers: 0,
                 connections: 0,
                 has_connected: false,
                 callers: Vec::new(),
@@ -111,6 +114,26 @@ impl Activity {
     pub(crate) fn add_sleeper(&self) -> Sleeper<'_> {
         self.state.locked().sleepers += 1;
         Sleeper(self)
+    }
+
+    /// Counts a sleeper as open until the result is dropped.
+    pub(crate) fn add_open_sleeper(&self) -> OpenSleeper<'_> {
+        self.state.locked().open_sleepers += 1;
+        OpenSleeper(self)
+    }
+
+    /// True if the database has not closed a connection that is asleep, so it has not scaled to zero.
+    pub(crate) fn has_open_sleeper(&self) -> bool {
+        self.state.locked().open_sleepers > 0
+    }
+}
+
+/// An open connection that is asleep, or in its check.
+pub(crate) struct OpenSleeper<'a>(&'a Activity);
+
+impl Drop for OpenSleeper<'_> {
+    fn drop(&mut self) {
+        self.0.state.locked().open_sleepers -= 1;
     }
 }
 

@@ -232,6 +232,26 @@ impl Cluster {
         })
     }
 
+    /// Waits while the slot's owner is in its first attempt to connect, which may outlast
+    /// [`Cluster::connect`] if its name is slow. `None` if that attempt is over.
+    pub(crate) fn first_attempt(
+        self: &Arc<Cluster>,
+        slot: Option<u16>,
+    ) -> Option<impl Future<Output = Result<(), Error>> + use<>> {
+        if !self.owner(slot).ok()?.is_connecting() {
+            return None;
+        }
+
+        // The node may be dead, so that the slot gets another owner meanwhile.
+        let cluster = Arc::clone(self);
+        Some(async move {
+            while cluster.owner(slot)?.is_connecting() {
+                cluster.client.runtime.sleep_anywhere(RETRY_DELAY).await;
+            }
+            cluster.owner(slot)?.driver_conn().map(drop)
+        })
+    }
+
     pub(crate) fn primaries(&self) -> Vec<Arc<Node>> {
         let mut primaries: Vec<Arc<Node>> = Vec::new();
         for owner in self.map.locked().owners.iter() {
