@@ -8,6 +8,8 @@ use leasehold_testkit::process::TempFolder;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::{fs, thread};
 
 /// Creates two CAs, a server certificate for `api.internal` only, and a v1 client certificate.
@@ -204,5 +206,51 @@ async fn assert_errors_name_remedy(fixture: &Fixture) {
             kind == ErrorKind::Config && message.contains("is not trusted"),
             "{message}"
         );
+    }
+}
+
+/// Starts a server that answers each request with the current status, and an empty object.
+fn start_gateway(status: Arc<AtomicU16>) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let respond = move |mut client: TcpStream| {
+        let lines = BufReader::new(&client).lines().map_while(Result::ok);
+        lines.take_while(|line| !line.is_empty()).for_each(drop);
+
+        let status = status.load(Ordering::Relaxed);
+        let head = "Connection: close\r\nContent-Length: 2";
+        write!(client, "HTTP/1.1 {status} Status\r\n{head}\r\n\r\n{{}}")?;
+        // A close would reset the connection while the request's body is unread.
+        io::copy(&mut client, &mut io::sink())
+    };
+
+    thread::spawn(move || listener.incoming().flatten().map(respond).for_each(drop));
+    port
+}
+
+#[tokio::test]
+async fn denial_after_a_gateway_error_counts_as_an_outage() {
+    for (earlier, expected) in [
+        (502, ErrorKind::Unavailable),
+        (504, ErrorKind::Unavailable),
+        (500, ErrorKind::Permission),
+    ] {
+        let status = Arc::new(AtomicU16::new(201));
+        let port = start_gateway(Arc::clone(&status));
+        let folder = TempFolder::new();
+        let file = folder.join("config");
+        let text = format!(
+            "current-context: c\ncontexts: [{{name: c, context: {{cluster: c, user: u}}}}]\nclusters: [{{name: c, cluster: {{server: 'http://127.0.0.1:{port}'}}}}]\nusers: [{{name: u, user: {{token: t}}}}]"
+        );
+        fs::write(&file, text).unwrap();
+        let url = format!("kubernetes:?kubeconfig={}", file.display());
+        let client = Client::connect(&url).await.unwrap();
+        status.store(earlier, Ordering::Relaxed);
+        client.inspect("a").await.unwrap_err();
+
+        status.store(403, Ordering::Relaxed);
+        let error = client.inspect("a").await.unwrap_err();
+
+        assert_eq!(error.kind(), expected, "after {earlier}: {error}");
     }
 }
