@@ -7,6 +7,7 @@ import pickle
 import threading
 import time
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -218,6 +219,13 @@ def test_an_illegal_name_is_an_error_and_harms_no_other_lock(locks: Locks, name:
 )
 def test_an_option_out_of_its_limits_is_an_error(locks: Locks, terms: dict[str, float]) -> None:
     with pytest.raises(InvalidRequest), locks.lock("a", **terms):  # type: ignore[arg-type]
+        pass
+
+
+def test_replicas_auto_points_to_the_url(locks: Locks) -> None:
+    terms: Any = {"replicas": "auto"}
+
+    with pytest.raises(InvalidRequest, match="in the URL"), locks.lock("a", **terms):
         pass
 
 

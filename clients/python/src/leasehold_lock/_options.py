@@ -35,11 +35,22 @@ class Terms(TypedDict, total=False):
     silence: Duration | None
     """The lock expires if it was not checked for so long, once `left` is 0. Default: no limit."""
     replicas: int
-    """How many replicas of a Redis server must have the lock. Default: 0."""
+    """How many replicas of a Redis server must have the lock. Default: as in the URL."""
     fsync: bool
     """Whether the lock must be on the disk of the Redis server. Default: False."""
     reentrant: bool
-    """Whether the thread or task that holds the lock may take it again. Default: False."""
+    """Whether the thread or task that holds the lock may take it again. Default: False.
+
+    Each entry has its own handle. `lock.release()` and `lock.held` refer to the innermost open
+    entry, and the warning `stays held` reports only some entries that are left open.
+
+    - The exit of `with lock` never ends an entry that is older than its block.
+    - Once a helper has ended an `acquire()` through its handle, only the enclosing block's exit or
+      its own handle can end that block's entry.
+    - If you call `__enter__()` by hand, `__exit__()` belongs to the latest such call, even if its
+      handle was released. Do not call `lock.release()` too, or `__exit__()` ends the caller's
+      entry.
+    """
     label: str | None
     """Free-form label, shown by `leasehold list`. Default: that of `connect()`."""
     on_lost: OnLost | None
@@ -71,6 +82,10 @@ def fields(terms: Terms) -> Message:
         elif name == "on_lost":
             if value is not None and not callable(value):
                 raise TypeError(f"on_lost must be callable, got {value!r}")
+        elif name == "replicas" and value and isinstance(value, str):
+            raise InvalidRequest(
+                f"replicas must be a number, got {value!r}: write replicas=auto in the URL"
+            )
         elif name != "reentrant" and value:
             message[name] = value
     return message

@@ -29,7 +29,8 @@ pub struct Elect {
 
 const ELECT_HELP: &str = "\
 Start the same command line on each host. One becomes the leader and runs the command; the others wait. Failover \
-takes one TTL at most if the leader crashes, and is immediate if it exits.
+is immediate if the leader exits. If its host crashes, it takes one TTL, plus any --lock-delay and a few \
+seconds on some stores.
 
 If leadership is lost, the command is terminated before another host can lead, as under `run`. This host then \
 waits to be elected again, and restarts the command. If the command exits, `elect` resigns and exits with the \

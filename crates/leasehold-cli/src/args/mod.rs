@@ -156,19 +156,24 @@ pub struct PolicyArgs {
     /// Stop renewing this long after the grant; the lease then expires
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub max_hold: Option<Duration>,
-    /// Keep the lock in cooldown until this long after the grant, even if it is released earlier;
-    /// `run` skips the cooldown if its command was killed or never ran
+    /// After the command, keep the lock in cooldown until this long after the grant. There is no
+    /// cooldown if the command was killed or never ran, or after `release --claim`
     #[arg(long, value_name = "TIME", value_parser = parse_up_to_a_day)]
     pub min_hold: Option<Duration>,
     /// Cooldown after a lost lock, before another client can acquire it
     #[arg(long, value_name = "TIME", value_parser = parse_up_to_a_day)]
     pub lock_delay: Option<Duration>,
     /// Count the lock as held only once this many replicas have it (Redis with replicas only)
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
+    #[arg(long, value_name = "N", value_parser = parse_replicas)]
     pub replicas: Option<u8>,
     /// Count the lock as held only once it is on the server's disk (Redis 7.2 or Valkey only)
     #[arg(long, conflicts_with = "replicas")]
     pub fsync: bool,
+}
+
+fn parse_replicas(text: &str) -> Result<u8, &'static str> {
+    let count = text.parse().ok().filter(|count| *count > 0);
+    count.ok_or("expected a number from 1 to 255; write replicas=auto or replicas=0 in the URL")
 }
 
 impl PolicyArgs {
@@ -301,9 +306,8 @@ pub struct Release {
 }
 
 const RELEASE_HELP: &str = "\
---claim frees the lock at once, even while a `run --claim` step still runs: that step learns of it \
-only at its next renewal, within 5 s. So release after all steps have finished, and use --force to stop \
-a running one.
+If a `run --claim` step is still running, --claim notifies it of the loss, and waits until it has \
+stopped. So release after all steps have finished.
 
 Examples:
   leasehold release build --claim $claim
@@ -354,12 +358,16 @@ pub struct Inspect {
 }
 
 const INSPECT_HELP: &str = "\
-JSON: {\"name\", \"holders\": [PARTY], \"waiters\": [PARTY], \"location\"}, waiters in queue order, where PARTY is
+JSON: {\"name\", \"holders\": [PARTY], \"waiters\": [PARTY], \"permits\", \"location\"}, waiters in queue order, where PARTY is
   {\"claim\", \"foreign\", \"token\", \"since_ms\", \"lease_left_ms\", \"state\",
    \"host\", \"pid\", \"program\", \"label\", \"permits\"}
 with null for what the store does not know; \"lease_left_ms\" is null for a lease that never expires. \
-\"state\" is \"live\", \"detached\" (`acquire`), \"cooldown\" (kept by --min-hold or --lock-delay) or \
-\"revoked\" (`release --force`).";
+\"state\" is \"live\", \"detached\" (`acquire`), \"cooldown\" (kept by --min-hold or --lock-delay), \
+\"revoked\" (`release --force`) or \"unreachable\" (its node of a Redis Cluster does not respond).
+
+These fields are present only if they apply: \"more_waiters\" (the queue is longer than shown), \
+\"overloaded\" (more requests wait than the lock can serve), \"pool_size\" (the waiters wait for a pool) \
+and \"members\" (the held locks NAME:…).";
 
 /// `leasehold completions`
 #[derive(Clone, Debug, Args)]

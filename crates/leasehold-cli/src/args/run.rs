@@ -2,14 +2,15 @@
 
 use super::times::parse_positive;
 use super::{PolicyArgs, PoolArgs, ShareArgs, StoreArgs, WaitArgs, parse_duration};
-use clap::{Args, ValueEnum};
+use clap::{Arg, Args, ValueEnum};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// `leasehold run`
 #[derive(Clone, Debug, Args)]
-#[command(after_help = RUN_HELP)]
+#[command(after_help = RUN_SUMMARY, after_long_help = RUN_HELP)]
+#[command(mut_args = hide_from_summary)]
 pub struct Run {
     /// The lock's name, such as order:123:pay. Several are held together
     #[arg(required = true, value_name = "NAME")]
@@ -71,6 +72,30 @@ pub struct Run {
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
 }
+
+/// Leaves only the most common options in the output of `-h`.
+fn hide_from_summary(argument: Arg) -> Arg {
+    let common = [
+        "url",
+        "wait",
+        "busy_exit",
+        "ttl",
+        "min_hold",
+        "max_runtime",
+        "quiet",
+    ];
+    let is_shown = argument.is_positional() || common.contains(&argument.get_id().as_str());
+    argument.hide_short_help(!is_shown)
+}
+
+const RUN_SUMMARY: &str = "\
+If the lock is lost, the command is terminated before another process can get it.
+
+Examples:
+  leasehold run nightly-backup -- ./backup.sh
+  leasehold run import --wait 0s --busy-exit 0 -- ./import.sh
+
+Exit codes: the command's · 69 store unreachable · 70 lock lost · 75 lock busy";
 
 const RUN_HELP: &str = "\
 The command runs only while the lock is held: if the lock cannot be renewed, the command and all \

@@ -119,6 +119,25 @@ fn help_shows_only_safe_form_of_acquire() {
 }
 
 #[test]
+fn short_help_of_run_is_a_summary() {
+    let dir = TestDir::new();
+
+    let [summary, help] = ["-h", "--help"].map(|flag| out(&dir.output(&["run", flag])));
+
+    assert!(summary.split_whitespace().count() < 250, "{summary}");
+    assert!(summary.contains("--wait") && !summary.contains("--leave-tree"));
+    assert!(help.contains("--leave-tree") && help.contains("Metrics file"));
+}
+
+#[test]
+fn replicas_auto_points_to_the_url() {
+    let output = TestDir::new().output(&["run", "a", "--replicas", "auto", "--", "true"]);
+
+    assert_eq!(code(&output), 64);
+    assert!(err(&output).contains("in the URL"), "{}", err(&output));
+}
+
+#[test]
 fn multi_host_example_uses_shared_store() {
     let help = out(&TestDir::new().output(&["run", "--help"]));
     let example = help

@@ -15,6 +15,9 @@ type Variables = Vec<(String, String)>;
 /// Fewer locks need under 128 KiB, which every system allows.
 const MIN_CHECKED_LOCKS: usize = 100;
 
+/// Most stores count their tokens from the clock, in microseconds.
+const TYPICAL_TOKEN: u64 = 1_800_000_000_000_000;
+
 /// Returns the variables of a command that runs under these leases.
 pub(super) fn variables(plan: &RunPlan, store: &Store, set: &LeaseSet) -> Variables {
     let entry = |lease: &Lease| OuterLock {
@@ -62,7 +65,7 @@ pub(super) fn check_size(plan: &RunPlan, store: &Store) -> Result<(), Fault> {
         context_hash: store.context_hash(),
         exact_fingerprint: store.exact_fingerprint(),
         claim: ClaimId::new(0, 0).to_string(),
-        token: u64::MAX,
+        token: TYPICAL_TOKEN,
         ttl_ms: millis(plan.request.lock.ttl()),
         kill_on_loss: plan.kill_on_loss,
     };
