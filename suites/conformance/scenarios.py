@@ -1,4 +1,4 @@
-"""The scenarios, by rule of docs/internals/protocol.md. `controls.py` has the broken clients.
+"""The scenarios, by rule of suites/conformance/rules.md. `controls.py` has the broken clients.
 
 A verdict follows from the order of events or from timestamps. A pause in a scenario only gives a
 broken client time to show its bug: if the machine is slow, a correct client still passes.

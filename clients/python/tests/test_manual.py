@@ -1,6 +1,6 @@
 """The Python examples of the manual. Each page has a process, since some change global state.
 
-`suites/languages` runs the jobs guide and the fencing guide.
+`suites/languages` runs the jobs guide, the fencing guide and the page on production.
 """
 
 from __future__ import annotations
@@ -147,6 +147,6 @@ def test_the_telemetry_page_exports_a_loss_and_a_trace(start: Start, url: str) -
 
 
 def test_the_alert_is_the_one_that_prometheus_tests() -> None:
-    rule = blocks(read("operations/telemetry.md"), "yaml")[0]
+    rule = blocks(read("getting-started/production.md"), "yaml")[0]
 
     assert rule in re.sub(r"(?m)^ *#.*\n", "", read("operations/alerts.yml"))

@@ -118,6 +118,7 @@ pub fn of_python_file(name: &str, long: bool) -> Needs {
         ],
         "orms" => &[Redis, Postgres, Pgbouncer, Mariadb, Node, Go],
         "payments" => &[Redis, Postgres, Node, Go],
+        "production" => &[Redis, Postgres, Maven],
         "queues" => &[Redis, Postgres, Node],
         "sale" => &[Redis, Postgres, Mariadb, Maven, Node, Go],
         "schedulers" if long => &[Redis, Node, Go],

@@ -9,7 +9,7 @@ methods. Its mutex is held while it writes, reads and handles messages. Work tha
 logging, is queued in `_later`, and runs after the mutex is released.
 
 A `Lease` is the state machine of one hold. It is watched if the client refreshes its deadline on a
-timer, to report a loss unasked. The cited rules are those of `docs/internals/protocol.md`.
+timer, to report a loss unasked. The cited rules are those of `suites/conformance/rules.md`.
 """
 
 from __future__ import annotations

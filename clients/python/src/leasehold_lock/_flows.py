@@ -2,7 +2,7 @@
 
 A flow is a generator that does no waiting itself. It yields a `Call` to wait for its response, a
 future, or a number of seconds to sleep. `_threads.run` and `_tasks.run_async` do the waiting. The
-cited rules are those of `docs/internals/protocol.md`.
+cited rules are those of `suites/conformance/rules.md`.
 
 A yielded call resumes the flow when it is done or at `call.until`, so it may have no response. A
 grant is stale if it has expired, or nearly, by the time that this process reads it.

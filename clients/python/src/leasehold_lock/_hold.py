@@ -4,7 +4,7 @@
 for a loss. User code sees it only through `Held` or `AsyncHeld`. A section is one `with` block or
 `acquire()` that uses the hold. A method that returns a `Flow` is a generator that yields the calls
 to wait for, so that threads and tasks can share it. The cited rules are those of
-`docs/internals/protocol.md`.
+`suites/conformance/rules.md`.
 """
 
 from __future__ import annotations

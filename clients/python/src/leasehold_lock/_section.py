@@ -6,7 +6,7 @@ as `ExitStack` does. So each lookup makes a section, and returns a function that
 
 `PairedExit` handles that lookup, and `Section.entering` finds its section again by the caller's
 frame. A weak reference to the exit function also shows when a `with` statement drops it without
-having run it: see `_on_dropped`. The cited rules are those of `docs/internals/protocol.md`.
+having run it: see `_on_dropped`. The cited rules are those of `suites/conformance/rules.md`.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ use clap::Args;
 
 /// `leasehold doctor`
 #[derive(Clone, Debug, Args)]
-#[command(after_help = DOCTOR_HELP)]
+#[command(after_help = DOCTOR_HELP, after_long_help = format!("{DOCTOR_HELP}\n\n{CHECKS_HELP}"))]
 pub struct Doctor {
     #[command(flatten)]
     pub store: StoreArgs,
@@ -39,4 +39,43 @@ Examples:
 
 JSON: {\"store\", \"checks\": [{\"id\", \"severity\", \"title\", \"seen\", \"means\", \"do\"}], \"worst\", \"exit_code\"}
 \"severity\" and \"worst\" are \"ok\", \"note\", \"warning\" or \"danger\"; \"means\" and \"do\" are null where there \
-is nothing to say. What an \"id\" stands for does not change; docs/operations/operating.md lists them.";
+is nothing to say. What an \"id\" stands for does not change; --help lists them.";
+
+const CHECKS_HELP: &str = "\
+The IDs of the checks, some of which appear only with a finding. Those of Redis run on every \
+Redlock server and every primary.
+  A test lock: lock.mutex, lock.semaphore
+  Versions: redis.version, postgres.version, mysql.version, kubernetes.version
+  Topology: redis.role, redis.cluster, cluster.slots, cluster.node, sentinel.answer,
+      sentinel.channels, sentinel.replicas, redlock.vote, redlock.even
+  Data loss: redis.recovery, redis.eviction, redis.persistence, redis.fsync, postgres.fsync,
+      mysql.flush
+  Failover: redis.replicas, redis.replicas.wait, redis.min_replicas, postgres.standby,
+      postgres.timeline, mysql.binlog, mysql.cluster
+  Clocks: redis.clock, redis.replica_clocks, redis.clock_rate, objects.clock,
+      objects.proxy_clock, kubernetes.proxy_clock
+  Latency: redis.latency, redis.slow, postgres.latency, postgres.snapshot, mysql.latency,
+      etcd.latency, zookeeper.latency, objects.latency, kubernetes.latency
+  Writes: redis.memory, redis.disk, redis.writes, mysql.autoinc, mysql.counter,
+      objects.conditions
+  Connections: redis.connections, redis.idle_timeout, redis.pubsub_buffer, redis.push,
+      postgres.push, tls.verify
+  Permissions: redis.view, redis.rights.locks, redis.rights.looking, redis.rights.waiting,
+      redis.rights.comfort, redis.rights.keys, redis.rights.channels, redis.rights.untried,
+      kubernetes.rights, table.cleanup
+  Redis keys: redis.counter, redis.names, redis.names.endless, redis.names.type,
+      redis.names.foreign
+  Where locks are stored: store.location, store.settings, postgres.schema, postgres.publication,
+      mysql.database, mysql.empty, objects.endpoint, kubernetes.cluster
+  Fallback: fallback.first, fallback.lock, fallback.changes, fallback.clients
+  SQLite: sqlite.file_system, sqlite.directory, sqlite.space, sqlite.size, sqlite.file,
+      sqlite.owner, sqlite.mode, sqlite.writable, sqlite.schema, sqlite.log, sqlite.integrity,
+      sqlite.transaction
+  This host: host.clock, host.clock_rate, host.sync, host.time_namespace, host.processes,
+      host.cpu
+
+A clock gets a warning if it is off by 1 s on Redis, 0.1 s on a Redis replica, 2 s on an HTTP \
+proxy, or 60 s on object storage. A drift above 1 % is a danger. Latency gets a warning at 250 \
+ms on Redis and 500 ms elsewhere. So does a command of 1 s in the last hour of the slow log, and \
+CPU throttling in a quarter of all periods. The scan of Redis keys stops after 50,000 keys or 2 \
+s, and SQLite's integrity check after 3 s.";

@@ -89,7 +89,7 @@ pub(crate) fn has_time_for_conflicts(scenario: &Scenario) -> bool {
 /// `service_time` with each request may have one request of each lock ahead. A database with more
 /// locks than fit into one batch may have two of each, and needs a commit for every batch.
 pub(super) fn backlog_delay(scenario: &Scenario) -> Duration {
-    // See "Slow stores" in `docs/reference/timing.md`.
+    // See "How slow may a store be?" in `DESIGN.md`.
     const RENEWALS_PER_BATCH: usize = 224;
 
     let locks = scenario

@@ -221,7 +221,7 @@ impl Checker<'_> {
         (longest.unwrap_or_default() / 20).min(SECOND / 2)
     }
 
-    /// Checks the bound from "Many waiters" in `docs/reference/timing.md`.
+    /// Checks the bound from "How much load do waiters cause?" in `DESIGN.md`.
     pub(super) fn check_request_count(&self, attempt: &Attempt) -> Breach {
         let wait = self.wait_period(attempt)?;
         let host = attempt.job.host;

@@ -4,7 +4,16 @@
 //! ever complete, so an unknown option is dropped too, with a warning. But dropping it must neither
 //! select other locks nor weaken the connection. An option whose name suggests that, or resembles
 //! one of ours, stays in the URL, and the engine rejects it. Nor may a dropped option take such an
-//! option with it, as it would after a wrong separator.
+//! option with it, as it would after a wrong separator. So an unknown option is an error if:
+//!
+//! - its name resembles one of ours, as `prefx` does;
+//! - its name suggests a server, a database, a prefix, TLS or a login, as `keyPrefix` does;
+//! - it asks for TLS, durable writes or an emulator, as `transport=tls` and `fsync=true` do;
+//! - its value hides such an option behind a comma, an escaped `&` or another wrong separator, as in
+//!   `abortConnect=false,ssl=true`. That applies to foreign options too, but lists such as
+//!   `sessionVariables=a=1,b=2` and labels such as `client_name=shop,region=eu` are accepted;
+//! - it looks like a piece of a password with an unescaped `&` or `?`: it directly follows
+//!   `password=`, has no `=` or follows a `#`, or some option contains an unescaped `@`.
 
 use super::known::{FOREIGN_OPTIONS, important_options, is_known_option, is_tuning_option};
 use super::opt_out::{is_verify_setting, parse_bool, parse_opt_out};

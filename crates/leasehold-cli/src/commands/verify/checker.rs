@@ -4,6 +4,17 @@
 //! periods in which a process was paused, the host stalled or the store was slow. A disturbance can
 //! excuse a lost lock, but never two holders or a wrong token.
 //!
+//! A hold counts only for the time in which its guard was seen to report it. A worker writes the
+//! end of a hold to its socket before it releases, so a kill in between cannot make the hold look
+//! longer. A killed or paused holder counts until its own last deadline, which is exactly what the
+//! store promises.
+//!
+//! An expired lease is excused if a timer or a non-blocking acquire took over a sixteenth of the
+//! TTL during that lease, since a holder is only promised its lock on a responsive store.
+//!
+//! Witnesses last at most `max_ttl` on Redlock, and 10 s with a fallback. These stores recover by
+//! waiting until all leases have expired, so a longer outage only adds a note.
+//!
 //! A fault in a batch rarely gives one lock two holders, but it repeats a token far more often. So
 //! every grant is compared with every other, wherever the store has one token order.
 

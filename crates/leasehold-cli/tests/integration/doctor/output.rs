@@ -2,7 +2,6 @@
 
 use super::{HEALTHY_CONFIG, Report, TestEnv, databases, doctor_at, files};
 use crate::support::{TestDir, code, err, out, wait_for};
-use std::fs;
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
@@ -76,12 +75,9 @@ fn server_in_use_is_healthy_and_holder_is_undisturbed() {
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn every_finding_id_is_documented() {
-    let docs = fs::read_to_string(concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../docs/operations/operating.md"
-    ))
-    .unwrap();
     let env = TestEnv::new(&HEALTHY_CONFIG);
+    let help = out(&env.dir.output(&["doctor", "--help"]));
+    let documented: Vec<&str> = help.split([' ', ',', '\n']).collect();
     let mut ids = env.report().ids();
     env.dir.output(&["run", "a", "--", "true"]);
     let holder = env.dir.start("holder", &["run", "a", "--", "sleep", "60"]);
@@ -95,7 +91,7 @@ fn every_finding_id_is_documented() {
 
     let missing: Vec<&String> = ids
         .iter()
-        .filter(|id| !docs.contains(&format!("`{id}`")))
+        .filter(|id| !documented.contains(&id.as_str()))
         .collect();
 
     assert!(missing.is_empty(), "{missing:?}");

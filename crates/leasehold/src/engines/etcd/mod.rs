@@ -17,6 +17,8 @@
 //! some time after its last holder's lease has expired. How long that etcd lease must last is the
 //! record's *retention*. A *timer* is an etcd lease that times the holders of a shared lock: see
 //! `timers`.
+//!
+#![doc = include_str!("docs.md")]
 
 mod dialer;
 mod location;

@@ -14,6 +14,8 @@
 //!
 //! Kubernetes has conditional deletes, and its counter is cluster-wide, so a release can delete the
 //! lease. One that another controller created stays, since that controller may expect it.
+//!
+#![doc = include_str!("docs.md")]
 
 mod api;
 mod cluster;

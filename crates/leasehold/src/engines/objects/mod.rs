@@ -10,6 +10,8 @@
 //! delete. `Last-Modified` gives a record's age, from which each client computes when a lease
 //! expires (`LeaseTracker`). If a lease seems *overdue*, that is, about to expire sooner than the
 //! client can prove, the client reads the store's clock with a write (`StoreClock`).
+//!
+#![doc = include_str!("docs.md")]
 
 mod clock;
 mod clouds;

@@ -15,7 +15,7 @@ package dev.leasehold;
  *
  * <p>Times are nanoseconds of {@link Clock}. The <em>deadline</em> is the instant until which the
  * agent has confirmed the lock, and checks move it. The cited rules are those of
- * docs/internals/protocol.md.
+ * suites/conformance/rules.md.
  *
  * <p>Any thread may call {@link #isHeld}, {@link #deadline} and {@link #maxHoldEnd}, which read one
  * volatile field each. All other methods need the lock of the {@link AgentHold}.

@@ -114,7 +114,7 @@ class WorkerIdTest extends Fixture {
   /** The skew becomes an hour, so that no cooldown is over before the test has seen it. */
   private Path writeProgram(String url) throws Exception {
     String recipe =
-        ExamplesTest.blocks("docs/clients/java.md").stream()
+        ExamplesTest.blocks("clients/java/examples/worker-ids.md").stream()
             .filter(block -> block.contains("class IdGenerator"))
             .findFirst()
             .orElseThrow()

@@ -73,7 +73,8 @@ class ManualTest {
   }
 
   private static String springCode() throws IOException {
-    return codeOf("clients/spring.md") + codeOf("clients/jpa.md");
+    String refresh = codeOf("../clients/java/spring-boot-starter/session-refresh.md");
+    return codeOf("clients/spring.md") + codeOf("clients/jpa.md") + refresh;
   }
 
   private static String codeOf(String page) throws IOException {
