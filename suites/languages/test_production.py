@@ -6,7 +6,6 @@ import itertools
 import json
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -70,7 +69,8 @@ class Deployment:
     metrics_port: int
 
     def count(self, query: str) -> int:
-        return self.database.execute(query).fetchone()[0]
+        ((count,),) = self.database.execute(query).fetchall()
+        return int(count)
 
 
 def blocks(language: str) -> list[str]:
@@ -91,7 +91,8 @@ def tree_of(pid: int) -> Iterator[int]:
 
 
 def instruction(dockerfile: str, name: str) -> list[str]:
-    return json.loads(re.search(rf"(?m)^{name} (.*)", dockerfile)[1])
+    (words,) = re.findall(rf"(?m)^{name} (.*)", dockerfile)
+    return list(json.loads(words))
 
 
 def python_command(folder: Path, port: int, metrics_port: int) -> list[str]:
@@ -125,7 +126,7 @@ def run_service(
     command: list[str], port: int, folder: Path, variables: dict[str, str]
 ) -> Iterator[Service]:
     (entrypoint,) = {tuple(instruction(file, "ENTRYPOINT")[1:]) for file in blocks("dockerfile")}
-    program = os.environ.get("LEASEHOLD_PROGRAM") or shutil.which("leasehold")
+    program = os.environ.get("LEASEHOLD_PROGRAM", "leasehold")
     environment = {**os.environ, **variables}
 
     with subprocess.Popen([program, *entrypoint, *command], cwd=folder, env=environment) as process:
@@ -232,7 +233,7 @@ def test_a_paused_holder_loses_no_update(deployment: Deployment, name: str) -> N
 
     with ThreadPoolExecutor(1) as pool:
         try:
-            # The holder is paused while it waits to read the balance, which it gets right afterwards.
+            # The holder is paused while it waits for the balance, which then grows old.
             with database.transaction():
                 database.execute("LOCK TABLE account")
                 payment = pool.submit(pay_until_done, paused, order)

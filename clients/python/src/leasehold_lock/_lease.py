@@ -3,7 +3,7 @@
     WAITING ─ grant ─▶ HELD ─ release ─▶ RELEASING ─ response ─▶ RELEASED
        └────────────────┴────── lose ───────┴───────────────────▶ LOST
 
-RELEASED and LOST are final. The rules that comments cite are those of `suites/conformance/rules.md`.
+RELEASED and LOST are final. The cited rules are those of `suites/conformance/rules.md`.
 
 The agent renews the lock in the store. The client only learns the new deadline, from the response
 to a `check`. A watched hold sends checks on a timer, which is called refreshing, and other holds

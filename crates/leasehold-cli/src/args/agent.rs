@@ -29,7 +29,8 @@ responses as lines of JSON; docs/internals/protocol.md describes them.
 Without --socket, it serves one client on its standard input and output. If its standard input is a listening socket, it serves \
 every client of the same user there instead, and exits when the last connection closes.
 
-If a client exits, its locks are released at once. After SIGTERM, the agent accepts no new clients, and exits \
+If a client exits, its locks are released at once. On Linux, a lock first waits up to one TTL for the \
+processes that the client started under it. After SIGTERM, the agent accepts no new clients, and exits \
 once the last lock is released.
 
 Examples:

@@ -50,7 +50,8 @@ pub struct Cli {
 
 const MAIN_HELP: &str = "\
 The store is named by --url, by the first line of --url-file, or by LEASEHOLD_URL; without any, it \
-is a file of this user on this host. A URL with a password belongs in LEASEHOLD_URL or in a file: \
+is a file of this user on this host. In a Kubernetes pod, with LEASEHOLD_AGENT, or with both --min-hold \
+and --quiet, name that file with --url sqlite: instead. A URL with a password belongs in LEASEHOLD_URL or in a file: \
 every user on the host can read command lines.
 
 Exit codes: 0 done · 1 `doctor` warns, `verify`, `demo` or `bench --verify` found a fault · 2 `doctor` found a \
