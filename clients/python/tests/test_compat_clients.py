@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import subprocess
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 from unittest.mock import MagicMock, patch
@@ -16,6 +17,7 @@ from opentelemetry.instrumentation.redis import RedisInstrumentor
 
 from conformance.ports import free_port
 from conformance.processes import wait_until
+from conftest import eventually, redis_server
 from drop_in import STYLES, Application, Server, warns_once
 from leasehold_lock.compat import _waiter
 from leasehold_lock.compat.redis import Lock
@@ -285,3 +287,26 @@ def test_a_ca_as_text_gets_the_lock_of_redis_py(style: str, tls_port: int, tmp_p
 
     with Application(style, tls_port, ssl=True, ssl_ca_data=text) as app, warns_once("TLS"):
         assert use_lock(app, app.client) is None
+
+
+def test_a_cluster_client_owns_its_locks_on_every_node(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        nodes: list[Any] = []
+        for slots in ((0, 8191), (8192, 16383)):
+            bus, config = free_port(), f"nodes-{slots[0]}.conf"
+            options = ["--cluster-enabled", "yes", "--cluster-port", str(bus)]
+            server = redis_server(tmp_path, *options, "--cluster-config-file", config)
+            url, _ = stack.enter_context(server)
+            node = stack.enter_context(redis.Redis.from_url(url))
+            node.cluster("ADDSLOTSRANGE", *slots)
+            for other in nodes:
+                other.cluster("MEET", "127.0.0.1", url.rpartition(":")[2], bus)
+            nodes.append(node)
+
+        eventually(lambda: all(node.cluster("INFO")["cluster_state"] == "ok" for node in nodes))
+        client: Any = stack.enter_context(redis.RedisCluster.from_url(url))
+
+        for number in range(20):
+            lock = Lock(client, f"k{number}", timeout=(30, 600)[number % 2])
+            with lock:
+                assert lock.fence

@@ -364,3 +364,19 @@ def test_the_release_of_a_brief_hold_reports_a_loss(
         app.call(lock.release)
 
     assert server.admin.get("a") == b"rival"
+
+
+@pytest.mark.parametrize("timeout", [30, 600])
+def test_a_release_during_a_stall_reports_no_loss(
+    app: Application, server: Server, timeout: int
+) -> None:
+    lock = app.lock("a", timeout=timeout, thread_local=False)
+    assert app.call(lock.acquire)
+    app.call(lock.release)
+    assert app.call(lock.acquire)
+
+    # This outlasts the agent's wait for its release, and keeps the order of the two requests.
+    server.admin.client_pause(3000, all=False)
+    app.call(lock.release)
+
+    assert not server.admin.exists("a")

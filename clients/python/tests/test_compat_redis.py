@@ -145,7 +145,6 @@ def test_a_free_lock_covers_its_timeout_without_setting_the_expiry(
         pass
     # A slow machine would make the client check its grant.
     monkeypatch.setattr(_waiter, "_PROMPT_GRANT_LIMIT", math.inf)
-    monkeypatch.setattr(_waiter, "_LONG_TTL_MARGIN", 5.0)
     monkeypatch.setattr(_waiter, "_EXPIRY_TOLERANCE", 5.0)
     monkeypatch.setattr(_scripts, "SET_EXPIRY", "return redis.error_reply('one more round trip')")
 
