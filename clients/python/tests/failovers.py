@@ -6,6 +6,7 @@ import select
 import socket
 import subprocess
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -26,6 +27,7 @@ class Proxy(ThreadingTCPServer):
 
     def __init__(self, target: int) -> None:
         self.target = target
+        self.delay = 0.0
         self.port = free_port()
         super().__init__(("127.0.0.1", self.port), BaseRequestHandler)
         threading.Thread(target=self.serve_forever, args=(0.01,)).start()
@@ -42,6 +44,7 @@ class Proxy(ThreadingTCPServer):
                 data = source.recv(1 << 16)
                 if not data:
                     return
+                time.sleep(self.delay)
                 peers[source].sendall(data)
 
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import leasehold_lock
-from conftest import BUSY_TIMEOUT, LIMIT, Start
+from conftest import BUSY_TIMEOUT, LIMIT, Start, eventually
+from failovers import Proxy
 from leasehold_lock import Busy, InvalidRequest, Lock, Locks, Lost
 
 
@@ -20,6 +22,25 @@ def test_a_semaphore_has_as_many_holders_as_permits(locks: Locks, name: str) -> 
     with locks.semaphore(name, 3), locks.semaphore(name, 3, permits=2):
         assert not is_free(locks.semaphore(name, 3))
     assert is_free(locks.semaphore(name, 3, permits=3))
+
+
+def test_a_permit_has_its_ttl_left_after_a_brief_wait(locks: Locks, url: str, name: str) -> None:
+    def wait_and_check(far: Locks) -> None:
+        with far.semaphore(name, 2, ttl=300, timeout=LIMIT) as held:
+            held.check(min_left=200)
+
+    with (
+        Proxy(int(url.rpartition(":")[2])) as proxy,
+        leasehold_lock.connect(f"redis://127.0.0.1:{proxy.port}") as far,
+        ThreadPoolExecutor() as pool,
+    ):
+        wait_and_check(far)
+        proxy.delay = 0.05
+        with locks.semaphore(name, 2, permits=2):
+            waiter = pool.submit(wait_and_check, far)
+            eventually(lambda: locks.inspect(name).waiters)
+
+        waiter.result()
 
 
 def test_readers_share_a_lock_and_a_writer_has_it_alone(locks: Locks, name: str) -> None:

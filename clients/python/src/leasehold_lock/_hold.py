@@ -29,6 +29,11 @@ from ._protocol import Message, log, now
 from ._tasks import LoopConnection
 from ._threads import Flow, ThreadConnection
 
+_FIRST_RENEWAL_TIMEOUT = 4.0
+"""In seconds from the request. It covers a brief wait, and the timeout of one renewal."""
+
+_RENEWAL_POLL_INTERVAL = 0.002
+
 _NO_LIMIT = 365 * 86_400.0
 """The seconds that stand for no `max_hold`, since a `check` can only move that limit."""
 
@@ -169,9 +174,25 @@ class Hold(Lease):
     def check(self, min_left: float) -> Flow[None]:
         """Raise `Lost` unless the lock is held for so many seconds more."""
         yield from self.refresh()
+        while self._needs_first_renewal(min_left):
+            yield _RENEWAL_POLL_INTERVAL
+            yield from self.refresh()
+
         # With a `min_left` of 0, being live is enough.
         if not self.is_live() or self.deadline - now() < min_left > 0:
             raise self.error()
+
+    def _needs_first_renewal(self, min_left: float) -> bool:
+        """Return whether a permit lacks the time only because its renewal is still in flight."""
+        sent = self.request.sent
+        # Such a lease is what was left of a queue entry, which lasts at most 3/4 of the TTL.
+        is_first_lease = self.deadline - sent < self.ttl * 0.8
+        return (
+            self.deadline - now() < min_left < min(self.ttl, self.max_hold)
+            and is_first_lease
+            and now() - sent < _FIRST_RENEWAL_TIMEOUT
+            and self.is_live()
+        )
 
     def change(self, verb: str, fields: Message) -> Flow[None]:
         """Change the hold. Unlike a check, this fails without the agent's response."""

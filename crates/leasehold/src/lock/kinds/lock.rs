@@ -221,7 +221,8 @@ impl Lock {
 
     /// Sets whether a hand-off between tasks of one client also renews the lease, at the cost of a
     /// round trip. Otherwise the next task continues the current lease. A grant by the store starts
-    /// with the full TTL, but without this option, a hot Redis mutex may lack up to 250 ms of it.
+    /// with the full TTL, but without this option, a hot mutex may lack up to 250 ms of it. And
+    /// after a brief wait, a permit on Redis has only about 6 s until its first renewal is answered.
     /// Default: false.
     pub fn full_ttl(self, full_ttl: bool) -> Lock {
         self.modify(|spec| spec.full_ttl = full_ttl)
