@@ -20,6 +20,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a process without locks waits for a log that makes no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
 /// Further lines are only counted, since an agent may run for months beside a stalled log.
 const MAX_PENDING_LINES: usize = 10_000;
 
@@ -73,19 +75,14 @@ pub fn flush_before_exit() {
 
 /// Waits for the remaining lines for as long as the log is being read. They may say why a job has
 /// ended. Call it only once no lock depends on this process.
-pub fn drain() {
+pub async fn drain() {
     // A pipe has room for a line only after a whole page of it has been read.
     let progress = || (lock_queue().lines.len(), files::unread_stderr_bytes());
     let mut last_progress = progress();
     let mut deadline = Instant::now() + STALL_TIMEOUT;
 
-    while Instant::now() < deadline {
-        if wait_until_written(lock_queue(), WRITE_TIMEOUT)
-            .lines
-            .is_empty()
-        {
-            return;
-        }
+    while has_pending_lines() && Instant::now() < deadline {
+        tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
 
         let current = progress();
         if current != last_progress {
@@ -93,6 +90,11 @@ pub fn drain() {
             deadline = Instant::now() + STALL_TIMEOUT;
         }
     }
+}
+
+/// True if some lines are still to be written.
+pub fn has_pending_lines() -> bool {
+    !lock_queue().lines.is_empty()
 }
 
 fn lock_queue() -> MutexGuard<'static, Queue> {

@@ -3,7 +3,7 @@
 use super::log_writer;
 use super::stdout::escape_c1;
 
-pub use log_writer::{drain, flush_before_exit};
+pub use log_writer::{drain, flush_before_exit, has_pending_lines};
 
 /// Prints one line, and any statements for an administrator on a second. Ignores write errors,
 /// and waits only briefly for a log that is not read.

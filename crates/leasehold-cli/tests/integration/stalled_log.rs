@@ -155,6 +155,29 @@ fn slow_log_gets_the_last_message_after_the_release() {
 }
 
 #[test]
+fn signal_ends_the_wait_for_a_slow_log() {
+    let dir = TestDir::new();
+    let mut log = StalledLog::new();
+    let script = "touch started; exec sleep 600";
+    let args = ["run", "a", "--max-runtime", "1s", "--", "sh", "-c", script];
+    let mut job = log.start(&dir, &args);
+    wait_for_file(&dir.path("started"));
+    wait_for("the release", || {
+        (count(&dir, "holders") == 0).then_some(())
+    });
+
+    // At this rate, the log would have room only after several minutes.
+    let status = wait_for("the exit", || {
+        job.signal("TERM");
+        log.reader.read_exact(&mut [0]).unwrap();
+        std::thread::sleep(Duration::from_millis(100));
+        job.0.try_wait().unwrap()
+    });
+
+    assert_eq!(status.code(), Some(124));
+}
+
+#[test]
 fn commands_that_only_report_an_error_exit() {
     let dir = TestDir::new();
     let log = StalledLog::new();

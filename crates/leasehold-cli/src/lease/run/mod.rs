@@ -55,8 +55,21 @@ pub fn run(plan: &RunPlan) -> Code {
 
     report.exit_code = Some(code);
     write_files(plan, &report);
-    stderr::drain();
+    if stderr::has_pending_lines() {
+        // The messages are not worth another exit code.
+        let _ = block_on(drain_log());
+    }
     code
+}
+
+/// Waits for a slow log, unless a signal asks this process to exit.
+async fn drain_log() -> Result<(), Fault> {
+    let signals = Signals::open().map_err(os_fault)?;
+    tokio::select! {
+        () = stderr::drain() => {}
+        _ = signals.next_terminating() => {}
+    }
+    Ok(())
 }
 
 fn try_run(plan: &RunPlan, report: &mut RunReport) -> Result<Code, Fault> {
