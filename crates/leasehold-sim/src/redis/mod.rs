@@ -157,6 +157,15 @@ pub(crate) fn servers_that_counted(token: u64) -> usize {
         Data::Hash(ballots) => ballots.get("largest")?.parse().ok(),
         _ => None,
     };
+    // An open recovery keeps the counter low, and issues no token. When it closes, it raises the
+    // counter to its field `high` or to the clock, whichever is larger.
+    let suspended_counter = |entry: &Entry| {
+        let Data::Hash(recovery) = &entry.data else {
+            return None;
+        };
+        let high: u64 = recovery.get("high")?.parse().ok()?;
+        Some(high.max(wall_clock().as_micros() as u64))
+    };
 
     with(|redis| {
         // Redlock's servers also have a counter, for the lock that is their queue.
@@ -167,8 +176,10 @@ pub(crate) fn servers_that_counted(token: u64) -> usize {
         };
         let has_counted = |shard: &usize| {
             let mut entries = redis.server(redis.primary(*shard)).keys.0.iter();
-            entries.any(|(key, entry)| key.ends_with(name) && counter(entry) >= Some(token))
-                || redis.silent_until(*shard).is_some()
+            entries.any(|(key, entry)| {
+                (key.ends_with(name) && counter(entry) >= Some(token))
+                    || (key.ends_with("recovery") && suspended_counter(entry) >= Some(token))
+            }) || redis.silent_until(*shard).is_some()
         };
         (0..redis.shards.len()).filter(has_counted).count()
     })

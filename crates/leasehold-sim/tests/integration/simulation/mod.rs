@@ -84,6 +84,14 @@ fn rare_stores_violate_no_guarantee() {
     }
 }
 
+/// In these, a grant is confirmed by a promoted replica whose recovery has lowered the counter.
+#[test]
+fn token_counts_while_a_recovery_is_open() {
+    for seed in [141, 1031] {
+        assert_seeds_pass(seed..seed + 1);
+    }
+}
+
 #[test]
 #[ignore = "run by `cargo xtask test --long`"]
 fn more_random_scenarios_violate_no_guarantee() {
