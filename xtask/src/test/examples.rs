@@ -6,18 +6,32 @@ use super::report::Counts;
 use super::runner::GroupRun;
 use crate::docs::{self, Blocks, Check};
 use crate::{cargo, processes, python, tree};
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 /// Names the folder whose pages `leasehold-docs` turns into doctests.
 const MANUAL_VARIABLE: &str = "LEASEHOLD_MANUAL";
 
 const CLIENT_LANGUAGES: [&str; 4] = ["python", "java", "node", "go"];
 
+/// A change to an example of the last release that an upgrade step in the changelog asks for.
+struct UpgradeStep {
+    page: &'static str,
+    before: &'static str,
+    after: &'static str,
+}
+
+const UPGRADE_STEPS: [UpgradeStep; 1] = [UpgradeStep {
+    page: "docs/internals/protocol.md",
+    before: "| leasehold agent |",
+    after: "| leasehold agent --url sqlite: |",
+}];
+
 impl GroupRun<'_> {
     pub(super) fn check_released_examples(&mut self) -> io::Result<Vec<Check>> {
         let release = self.temp_dir.join("release");
         last_release::unpack_latest(self.setup.root, &release)?;
+        apply_upgrade_steps(&release)?;
 
         let mut checks = self.run_shell_examples(&release)?;
         checks.push(self.run_rust_examples(&release)?);
@@ -72,4 +86,17 @@ impl GroupRun<'_> {
 
         Ok(Check::of_command(language, &outcome, outcome.success()))
     }
+}
+
+fn apply_upgrade_steps(release: &Path) -> io::Result<()> {
+    for step in &UPGRADE_STEPS {
+        let path = release.join(step.page);
+        let text = fs::read_to_string(&path)?;
+        if !text.contains(step.before) {
+            let message = format!("{} needs no upgrade step: remove it", step.page);
+            return Err(io::Error::other(message));
+        }
+        fs::write(&path, text.replace(step.before, step.after))?;
+    }
+    Ok(())
 }
