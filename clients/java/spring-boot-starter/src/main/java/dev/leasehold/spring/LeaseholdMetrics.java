@@ -46,10 +46,16 @@ public final class LeaseholdMetrics implements MeterBinder {
   private final Set<Leasehold> observed = Collections.newSetFromMap(new WeakHashMap<>());
 
   /**
+   * The application's registries. Micrometer logs a warning when a registry joins a composite that
+   * has meters, so this one has none of its own.
+   */
+  private final CompositeMeterRegistry registries = new CompositeMeterRegistry();
+
+  /**
    * The meters are registered here, since the application's registry is known only in {@code
    * bindTo}.
    */
-  private final CompositeMeterRegistry meters = new CompositeMeterRegistry();
+  private final CompositeMeterRegistry meters = new CompositeMeterRegistry().add(registries);
 
   private final Map<String, Timer> waits = new ConcurrentHashMap<>();
   private final Timer holds =
@@ -113,7 +119,7 @@ public final class LeaseholdMetrics implements MeterBinder {
         first.observe(client.get());
       } else {
         FIRST.put(registry, new WeakReference<>(this));
-        meters.add(registry);
+        registries.add(registry);
       }
     }
   }
