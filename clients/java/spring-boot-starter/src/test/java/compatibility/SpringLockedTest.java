@@ -174,10 +174,9 @@ class SpringLockedTest {
   void aBusyLockThrowsOrSkips() throws Exception {
     try (Hold other = locks.acquireAll(List.of("eu:order:3", "optional"), LockOptions.defaults())) {
       assertThatThrownBy(() -> orders.pay(3, () -> 1)).isInstanceOf(LockBusyException.class);
-      orders.optional(
-          () -> {
-            throw new AssertionError("it ran");
-          });
+      orders.optional(() -> {
+        throw new AssertionError("it ran");
+      });
     }
   }
 

@@ -36,25 +36,23 @@ class DoubtfulDataTest extends BillingFixture {
     assertRejected(new Invoice[] {detached}, "detached");
     assertRejected(Map.of(1, detached), "detached");
     assertRejected(Optional.of(detached), "detached");
-    shop.request(
-        () -> {
-          invoice(1);
-          assertRejected(detached, "detached");
-        });
+    shop.request(() -> {
+      invoice(1);
+      assertRejected(detached, "detached");
+    });
   }
 
   @Test
   void newAndManagedArgumentsPass() throws Throwable {
     Invoice reference = entities.getReference(Invoice.class, 2L);
 
-    shop.request(
-        () -> {
-          scopes.fencedWith(Arrays.asList(invoice(1), newInvoice(4), new Visit(), reference, null));
-          scopes.fencedWith(null);
-          scopes.fencedWith(customer().invoices);
+    shop.request(() -> {
+      scopes.fencedWith(Arrays.asList(invoice(1), newInvoice(4), new Visit(), reference, null));
+      scopes.fencedWith(null);
+      scopes.fencedWith(customer().invoices);
 
-          assertThat(Hibernate.isInitialized(customer().invoices)).isFalse();
-        });
+      assertThat(Hibernate.isInitialized(customer().invoices)).isFalse();
+    });
   }
 
   @Test
@@ -78,50 +76,46 @@ class DoubtfulDataTest extends BillingFixture {
 
   @Test
   void anIdInPlaceOfTheFilteredEntityPasses() throws Throwable {
-    shop.request(
-        () -> {
-          Customer customer = customerWithDueInvoices();
+    shop.request(() -> {
+      Customer customer = customerWithDueInvoices();
 
-          scopes.fencedWith(customer.id);
-          scopes.unfencedWith(customer.id);
+      scopes.fencedWith(customer.id);
+      scopes.unfencedWith(customer.id);
 
-          assertThat(customer.invoices).hasSize(1);
-        });
+      assertThat(customer.invoices).hasSize(1);
+    });
   }
 
   @Test
   void aMethodWithoutATransactionGivesTheFilteredCollectionBack() throws Throwable {
-    shop.request(
-        () -> {
-          Customer customer = customerWithDueInvoices();
+    shop.request(() -> {
+      Customer customer = customerWithDueInvoices();
 
-          scopes.lockedWithoutTransaction(() -> {});
+      scopes.lockedWithoutTransaction(() -> {});
 
-          assertThat(customer.invoices).hasSize(1);
-        });
+      assertThat(customer.invoices).hasSize(1);
+    });
   }
 
   @Test
   void aComputedColumnIsRejected() throws Throwable {
     String discounted = "select id, cents - 10 as cents, due, customer_id from invoice";
 
-    shop.request(
-        () -> {
-          List<?> invoices = entities.createNativeQuery(discounted, Invoice.class).getResultList();
+    shop.request(() -> {
+      List<?> invoices = entities.createNativeQuery(discounted, Invoice.class).getResultList();
 
-          assertThatThrownBy(() -> scopes.fencedWith(invoices))
-              .isInstanceOf(IllegalStateException.class)
-              .hasMessageContaining("native query");
-        });
+      assertThatThrownBy(() -> scopes.fencedWith(invoices))
+          .isInstanceOf(IllegalStateException.class)
+          .hasMessageContaining("native query");
+    });
   }
 
   @Test
   void oldDataThatConcernsTheWholeSessionOnlyWarns() throws Throwable {
-    shop.request(
-        () -> {
-          profile();
-          scopes.fencedWith(1L);
-        });
+    shop.request(() -> {
+      profile();
+      scopes.fencedWith(1L);
+    });
 
     assertThat(app.warnings()).isNotEmpty().allMatch(text -> text.contains("implement equals"));
   }
@@ -133,25 +127,23 @@ class DoubtfulDataTest extends BillingFixture {
 
   @Test
   void anEntityThatABulkDeleteHasBypassedIsRejected() throws Throwable {
-    shop.request(
-        () -> {
-          Invoice invoice = invoice(1);
-          scopes.inTransaction(() -> update("delete from invoice"));
+    shop.request(() -> {
+      Invoice invoice = invoice(1);
+      scopes.inTransaction(() -> update("delete from invoice"));
 
-          assertRejected(invoice, "own writes");
-        });
+      assertRejected(invoice, "own writes");
+    });
   }
 
   @Test
   void persistingAndRemovingMembersPasses() throws Throwable {
-    shop.request(
-        () -> {
-          collectionsOf(customer());
+    shop.request(() -> {
+      collectionsOf(customer());
 
-          scopes.fenced(() -> entities.persist(newInvoice(4)));
-          scopes.fenced(() -> entities.remove(invoice(1)));
-          scopes.fenced(() -> customer().charged++);
-        });
+      scopes.fenced(() -> entities.persist(newInvoice(4)));
+      scopes.fenced(() -> entities.remove(invoice(1)));
+      scopes.fenced(() -> customer().charged++);
+    });
 
     assertThat(stored("select sum(charged) from customer")).isEqualTo(1);
   }

@@ -17,115 +17,105 @@ class EntityArgumentsTest extends BillingFixture {
   void anUnrelatedEntityHidesNoNewMember() throws Throwable {
     Customer detached = currentUser();
 
-    shop.request(
-        () -> {
-          Customer customer = customerWithDueInvoices();
-          List<Object> arguments =
-              List.of(
-                  currentUser(),
-                  currentUser().invoices,
-                  detached,
-                  entities.getReference(Visit.class, 7L),
-                  query("from seat", Seat.class),
-                  query("from rate", Rate.class),
-                  profile());
-          otherHost.execute(
-              "insert into invoice (id, cents, due, customer_id) values (9, 1, true, 1)");
+    shop.request(() -> {
+      Customer customer = customerWithDueInvoices();
+      List<Object> arguments =
+          List.of(
+              currentUser(),
+              currentUser().invoices,
+              detached,
+              entities.getReference(Visit.class, 7L),
+              query("from seat", Seat.class),
+              query("from rate", Rate.class),
+              profile());
+      otherHost.execute("insert into invoice (id, cents, due, customer_id) values (9, 1, true, 1)");
 
-          for (Object argument : arguments) {
-            fencedWith(argument, () -> assertThat(customerWithDueInvoices().invoices).hasSize(2));
-          }
+      for (Object argument : arguments) {
+        fencedWith(argument, () -> assertThat(customerWithDueInvoices().invoices).hasSize(2));
+      }
 
-          assertThat(customer.invoices).hasSize(1);
-          assertThat(Hibernate.isInitialized(currentUser().clubs)).isFalse();
-        });
+      assertThat(customer.invoices).hasSize(1);
+      assertThat(Hibernate.isInitialized(currentUser().clubs)).isFalse();
+    });
 
     assertThat(app.warnings()).noneMatch(text -> text.contains("its argument"));
   }
 
   @Test
   void anUnrelatedEntityHidesNoDeletionOrReference() throws Throwable {
-    shop.request(
-        () -> {
-          invoice(1);
-          fencedById(() -> update("delete from invoice where id = 2"));
-          fencedById(() -> update("delete from card"));
-          otherHost.execute("delete from invoice where id = 1");
-          otherHost.execute("insert into card (id, customer_id) values (9, 1)");
+    shop.request(() -> {
+      invoice(1);
+      fencedById(() -> update("delete from invoice where id = 2"));
+      fencedById(() -> update("delete from card"));
+      otherHost.execute("delete from invoice where id = 1");
+      otherHost.execute("insert into card (id, customer_id) values (9, 1)");
 
-          fencedWith(
-              currentUser(),
-              () -> {
-                assertThat(invoice(1)).isNull();
-                assertThat(customer().card).isNotNull();
-              });
-        });
+      fencedWith(
+          currentUser(),
+          () -> {
+            assertThat(invoice(1)).isNull();
+            assertThat(customer().card).isNotNull();
+          });
+    });
   }
 
   @Test
   void anUnrelatedEntityKeepsNoComputedColumn() throws Throwable {
-    shop.request(
-        () -> {
-          String discounted = "select id, cents - 10 as cents, due, customer_id from invoice";
-          entities.createNativeQuery(discounted, Billing.Invoice.class).getResultList();
+    shop.request(() -> {
+      String discounted = "select id, cents - 10 as cents, due, customer_id from invoice";
+      entities.createNativeQuery(discounted, Billing.Invoice.class).getResultList();
 
-          fencedWith(query("from rate", Rate.class), () -> invoice(1).cents++);
-        });
+      fencedWith(query("from rate", Rate.class), () -> invoice(1).cents++);
+    });
 
     assertThat(stored("select cents from invoice where id = 1")).isEqualTo(501);
   }
 
   @Test
   void proxiesAndLoadedAssociationsKeepTheFilter() throws Throwable {
-    shop.request(
-        () -> {
-          Customer proxy = entities.getReference(Customer.class, 1L);
-          Customer customer = (Customer) Hibernate.unproxy(customerWithDueInvoices());
-          // Both customers are members of one club.
-          Hibernate.initialize(currentUser().clubs);
+    shop.request(() -> {
+      Customer proxy = entities.getReference(Customer.class, 1L);
+      Customer customer = (Customer) Hibernate.unproxy(customerWithDueInvoices());
+      // Both customers are members of one club.
+      Hibernate.initialize(currentUser().clubs);
 
-          for (Object argument : List.of(proxy, invoice(3), newInvoice(4), currentUser())) {
-            fencedWith(argument, () -> assertThat(customer.invoices).hasSize(1));
-          }
-        });
+      for (Object argument : List.of(proxy, invoice(3), newInvoice(4), currentUser())) {
+        fencedWith(argument, () -> assertThat(customer.invoices).hasSize(1));
+      }
+    });
   }
 
   @Test
   void aTransientFieldKeepsTheFilter() throws Throwable {
-    shop.request(
-        () -> {
-          Customer customer = customerWithDueInvoices();
+    shop.request(() -> {
+      Customer customer = customerWithDueInvoices();
 
-          for (Customer argument : List.of(currentUser(), new Customer())) {
-            argument.selection = List.of(customer);
-            fencedWith(argument, () -> assertThat(customer.invoices).hasSize(1));
-          }
-        });
+      for (Customer argument : List.of(currentUser(), new Customer())) {
+        argument.selection = List.of(customer);
+        fencedWith(argument, () -> assertThat(customer.invoices).hasSize(1));
+      }
+    });
   }
 
   @Test
   void anOpaqueTransientFieldHidesNoNewMember() throws Throwable {
-    shop.request(
-        () -> {
-          customerWithDueInvoices();
-          currentUser().selection = Stream.empty();
-          otherHost.execute(
-              "insert into invoice (id, cents, due, customer_id) values (9, 1, true, 1)");
+    shop.request(() -> {
+      customerWithDueInvoices();
+      currentUser().selection = Stream.empty();
+      otherHost.execute("insert into invoice (id, cents, due, customer_id) values (9, 1, true, 1)");
 
-          fencedWith(
-              currentUser(), () -> assertThat(customerWithDueInvoices().invoices).hasSize(2));
-        });
+      fencedWith(currentUser(), () -> assertThat(customerWithDueInvoices().invoices).hasSize(2));
+    });
   }
 
   @Test
   void theWarningNamesTheArgument() throws Throwable {
-    shop.request(
-        () -> {
-          Customer customer = customerWithDueInvoices();
+    shop.request(() -> {
+      Customer customer = customerWithDueInvoices();
 
-          scopes.fencedWithBoth(currentUser(), customer);
-          scopes.fencedWithBoth(Stream.of(customer), currentUser());
-        });
+      scopes.fencedWithBoth(currentUser(), customer);
+      scopes.fencedWithBoth(Stream.of(customer), currentUser());
+    });
 
     assertThat(app.warnings())
         .satisfiesExactly(

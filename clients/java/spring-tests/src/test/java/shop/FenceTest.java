@@ -119,10 +119,9 @@ class FenceTest {
 
   @Test
   void eachLockIsFencedWithItsOwnTokenBeforeTheBody() {
-    scopes.fencedSet(
-        () ->
-            assertThat(CurrentLock.hold().tokens())
-                .isEqualTo(Map.of("a", storedToken("a"), "b", storedToken("b"))));
+    scopes.fencedSet(() ->
+        assertThat(CurrentLock.hold().tokens())
+            .isEqualTo(Map.of("a", storedToken("a"), "b", storedToken("b"))));
   }
 
   @Test
@@ -138,13 +137,11 @@ class FenceTest {
   void aCallerThatCatchesTheRejectionCannotCommit() {
     recordNewerHolder("a");
 
-    assertStale(
-        () ->
-            scopes.unfenced(
-                () -> {
-                  pay();
-                  assertStale(() -> scopes.fencedWithoutTransaction(this::pay));
-                }));
+    assertStale(() ->
+        scopes.unfenced(() -> {
+          pay();
+          assertStale(() -> scopes.fencedWithoutTransaction(this::pay));
+        }));
 
     assertThat(payments()).isZero();
   }
@@ -206,12 +203,11 @@ class FenceTest {
 
   @Test
   void reentryCostsNoSecondStatement() {
-    scopes.fenced(
-        () -> {
-          scopes.fenced(this::pay);
-          scopes.fencedAtSavepoint(this::pay);
-          scopes.fencedWithoutTransaction(this::pay);
-        });
+    scopes.fenced(() -> {
+      scopes.fenced(this::pay);
+      scopes.fencedAtSavepoint(this::pay);
+      scopes.fencedWithoutTransaction(this::pay);
+    });
 
     assertThat(payments()).isEqualTo(3);
     assertThat(statements).hasValue(1);
@@ -219,24 +215,22 @@ class FenceTest {
 
   @Test
   void aFenceThatWasRolledBackIsRepeated() {
-    scopes.unfenced(
-        () -> {
-          assertThatThrownBy(() -> scopes.fencedAtSavepoint(() -> fail("declined")))
-              .hasMessage("declined");
+    scopes.unfenced(() -> {
+      assertThatThrownBy(() -> scopes.fencedAtSavepoint(() -> fail("declined")))
+          .hasMessage("declined");
 
-          scopes.fenced(() -> assertThat(storedToken("a")).isEqualTo(CurrentLock.hold().token()));
-        });
+      scopes.fenced(() -> assertThat(storedToken("a")).isEqualTo(CurrentLock.hold().token()));
+    });
   }
 
   @Test
   void aNewTransactionNeverWaitsForItsCallersRow() {
-    scopes.fenced(
-        () -> {
-          assertRejected("wait for itself", scopes::fencedInNewTransaction);
-          scopes.suspended(() -> assertRejected("wait for itself", scopes::fenced));
+    scopes.fenced(() -> {
+      assertRejected("wait for itself", scopes::fencedInNewTransaction);
+      scopes.suspended(() -> assertRejected("wait for itself", scopes::fenced));
 
-          scopes.fenced(this::pay);
-        });
+      scopes.fenced(this::pay);
+    });
 
     assertThat(payments()).isEqualTo(1);
   }
@@ -252,12 +246,11 @@ class FenceTest {
 
   @Test
   void aNewTransactionReleasesItsLockBeforeTheCallersEnds() {
-    scopes.inTransaction(
-        () -> {
-          scopes.fencedInNewTransaction(this::pay);
+    scopes.inTransaction(() -> {
+      scopes.fencedInNewTransaction(this::pay);
 
-          assertThat(App.isHeld(app.bean(Leasehold.class), "a")).isFalse();
-        });
+      assertThat(App.isHeld(app.bean(Leasehold.class), "a")).isFalse();
+    });
   }
 
   @Test

@@ -42,11 +42,10 @@ class HibernateSetupTest {
           SharedEntityManagerCreator.createSharedEntityManager(
               app.bean(EntityManagerFactory.class));
 
-      orders.withoutSnapshot(
-          () -> {
-            entities.persist(new Shelf());
-            orders.locked(() -> {});
-          });
+      orders.withoutSnapshot(() -> {
+        entities.persist(new Shelf());
+        orders.locked(() -> {});
+      });
 
       assertThat(app.warnings()).singleElement().asString().contains("outermost transactional");
       assertThat(hooksOf(app)).noneMatch(this::isOfStarter);

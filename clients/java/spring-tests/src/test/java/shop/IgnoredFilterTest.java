@@ -13,17 +13,16 @@ class IgnoredFilterTest extends BillingFixture {
 
   @Test
   void onlyLoadingTheOtherMembersCausesAWarning() throws Throwable {
-    shop.request(
-        () -> {
-          customerWithDueInvoices();
+    shop.request(() -> {
+      customerWithDueInvoices();
 
-          fencedById(() -> assertThat(customer().charged).isZero());
-          fencedById(() -> assertThat(customerWithDueInvoices().invoices).hasSize(1));
-          assertThat(app.warnings()).isEmpty();
+      fencedById(() -> assertThat(customer().charged).isZero());
+      fencedById(() -> assertThat(customerWithDueInvoices().invoices).hasSize(1));
+      assertThat(app.warnings()).isEmpty();
 
-          fencedById(() -> assertThat(customer().invoices).hasSize(3));
-          fencedById(() -> assertThat(customer().invoices).hasSize(3));
-        });
+      fencedById(() -> assertThat(customer().invoices).hasSize(3));
+      fencedById(() -> assertThat(customer().invoices).hasSize(3));
+    });
 
     assertThat(app.warnings()).singleElement().asString().contains("all members", "invoices");
   }

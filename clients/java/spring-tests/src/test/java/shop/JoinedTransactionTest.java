@@ -90,11 +90,10 @@ class JoinedTransactionTest {
     try (App app = start(Database.H2, "")) {
       Scopes scopes = app.bean(Scopes.class);
 
-      scopes.inTransaction(
-          () -> {
-            archive.execute("select 1");
-            scopes.unfenced(() -> {});
-          });
+      scopes.inTransaction(() -> {
+        archive.execute("select 1");
+        scopes.unfenced(() -> {});
+      });
 
       assertThat(app.warnings()).isEmpty();
     }

@@ -136,10 +136,9 @@ class LostUpdateTest {
 
   static Stream<Arguments> frameworks() {
     return Stream.of(Database.POSTGRESQL, Database.MARIADB)
-        .flatMap(
-            database ->
-                Stream.of(WithJdbc.class, WithJpa.class, WithMyBatis.class)
-                    .map(bean -> Arguments.of(database, bean)));
+        .flatMap(database ->
+            Stream.of(WithJdbc.class, WithJpa.class, WithMyBatis.class)
+                .map(bean -> Arguments.of(database, bean)));
   }
 
   @Tag("long")
@@ -184,14 +183,13 @@ class LostUpdateTest {
       try {
         first
             .bean(Accounts.class)
-            .deposit(
-                () -> {
-                  redis.flush();
-                  new Thread(secondDeposit).start();
+            .deposit(() -> {
+              redis.flush();
+              new Thread(secondDeposit).start();
 
-                  assertThat(secondHasRead.completeOnTimeout(false, 1, TimeUnit.SECONDS).join())
-                      .isFalse();
-                });
+              assertThat(secondHasRead.completeOnTimeout(false, 1, TimeUnit.SECONDS).join())
+                  .isFalse();
+            });
       } catch (LockLostException rolledBack) {
         deposits--; // on a slow machine, a renewal finds the loss before the commit
       }

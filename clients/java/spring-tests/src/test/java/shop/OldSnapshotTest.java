@@ -159,11 +159,10 @@ class OldSnapshotTest {
       fence(earlier, 1, "b");
       earlier.createStatement().execute("insert into ledger values (1)");
       FutureTask<Integer> seen =
-          new FutureTask<>(
-              () -> {
-                fence(later, 2, "a", "b");
-                return payments(later);
-              });
+          new FutureTask<>(() -> {
+            fence(later, 2, "a", "b");
+            return payments(later);
+          });
 
       new Thread(seen).start();
       awaitStatementForSecondRow();

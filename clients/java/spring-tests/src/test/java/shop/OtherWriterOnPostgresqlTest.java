@@ -20,13 +20,12 @@ class OtherWriterOnPostgresqlTest extends OtherWriterTest {
     Billing.Visit visit = new Billing.Visit();
     visit.fee = new BigDecimal("0.40");
 
-    shop.request(
-        () -> {
-          scopes.fenced(() -> entities.persist(visit));
-          otherHost.execute("update visit set fee = 0");
+    shop.request(() -> {
+      scopes.fenced(() -> entities.persist(visit));
+      otherHost.execute("update visit set fee = 0");
 
-          scopes.fenced(() -> assertThat(visit.fee).isZero());
-        });
+      scopes.fenced(() -> assertThat(visit.fee).isZero());
+    });
   }
 
   @Test
@@ -45,12 +44,11 @@ class OtherWriterOnPostgresqlTest extends OtherWriterTest {
     Billing.Visit visit = new Billing.Visit();
     visit.fee = new BigDecimal(written);
 
-    shop.request(
-        () -> {
-          scopes.fenced(() -> entities.persist(visit));
-          otherHost.update("update visit set fee = ?", new BigDecimal(stored));
-          visit.fee = BigDecimal.TEN;
-          scopes.fenced(() -> {});
-        });
+    shop.request(() -> {
+      scopes.fenced(() -> entities.persist(visit));
+      otherHost.update("update visit set fee = ?", new BigDecimal(stored));
+      visit.fee = BigDecimal.TEN;
+      scopes.fenced(() -> {});
+    });
   }
 }

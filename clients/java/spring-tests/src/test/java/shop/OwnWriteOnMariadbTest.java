@@ -28,14 +28,13 @@ class OwnWriteOnMariadbTest extends BillingFixture {
   }
 
   private void repeatInMemory(String statement) throws Throwable {
-    shop.request(
-        () -> {
-          Invoice invoice = invoice(1);
-          executeFenced(statement);
-          invoice.due = true;
+    shop.request(() -> {
+      Invoice invoice = invoice(1);
+      executeFenced(statement);
+      invoice.due = true;
 
-          fencedById(() -> assertThat(invoice(1).due).isTrue());
-        });
+      fencedById(() -> assertThat(invoice(1).due).isTrue());
+    });
 
     assertThat(stored("select count(*) from invoice where due")).isEqualTo(3);
     assertThat(app.warnings()).isEmpty();
@@ -53,59 +52,54 @@ class OwnWriteOnMariadbTest extends BillingFixture {
   void aJoinedWriteOfOtherRowsHidesNoMember(String statement) throws Throwable {
     otherHost.execute("insert into invoice (id, cents, due, customer_id) values (8, 1, false, 2)");
 
-    shop.request(
-        () -> {
-          Customer customer = customer();
-          assertThat(customer.invoices).hasSize(3);
-          executeFenced(statement + " where c.id = 2");
+    shop.request(() -> {
+      Customer customer = customer();
+      assertThat(customer.invoices).hasSize(3);
+      executeFenced(statement + " where c.id = 2");
 
-          addInvoiceElsewhere(4);
-          fencedById(() -> assertThat(customer().invoices).hasSize(4));
-          addInvoiceElsewhere(5);
-          fencedWith(customer, () -> assertThat(customer.invoices).hasSize(5));
-        });
+      addInvoiceElsewhere(4);
+      fencedById(() -> assertThat(customer().invoices).hasSize(4));
+      addInvoiceElsewhere(5);
+      fencedWith(customer, () -> assertThat(customer.invoices).hasSize(5));
+    });
 
     assertThat(app.warnings()).isEmpty();
   }
 
   @Test
   void aJoinedWriteOfOtherRowsHidesNoReference() throws Throwable {
-    shop.request(
-        () -> {
-          Customer customer = customer();
-          executeFenced("delete k from customer c join card k on k.customer_id = c.id");
-          otherHost.execute("insert into card (id, customer_id) values (9, 1)");
+    shop.request(() -> {
+      Customer customer = customer();
+      executeFenced("delete k from customer c join card k on k.customer_id = c.id");
+      otherHost.execute("insert into card (id, customer_id) values (9, 1)");
 
-          fencedWith(customer, () -> assertThat(customer.card).isNotNull());
-        });
+      fencedWith(customer, () -> assertThat(customer.card).isNotNull());
+    });
   }
 
   @Test
   void aJoinedWriteOfOtherRowsHidesNoDeletion() throws Throwable {
-    shop.request(
-        () -> {
-          Invoice invoice = invoice(1);
-          executeFenced("delete i from customer c join invoice i on i.id = 2");
-          otherHost.execute("delete from invoice where id = 1");
+    shop.request(() -> {
+      Invoice invoice = invoice(1);
+      executeFenced("delete i from customer c join invoice i on i.id = 2");
+      otherHost.execute("delete from invoice where id = 1");
 
-          fencedWith(invoice, () -> assertThat(invoice(1)).isNull());
-        });
+      fencedWith(invoice, () -> assertThat(invoice(1)).isNull());
+    });
   }
 
   @ParameterizedTest
   @ValueSource(booleans = {false, true})
   void aControllerCanRepeatAJoinedDeleteInMemory(boolean passesEntity) throws Throwable {
-    shop.request(
-        () -> {
-          Customer customer = customer();
-          assertThat(customer.invoices).hasSize(3);
-          executeFenced(
-              "delete i from customer c join invoice i on i.customer_id = c.id where i.due");
-          customer.invoices.removeIf(invoice -> invoice.due);
+    shop.request(() -> {
+      Customer customer = customer();
+      assertThat(customer.invoices).hasSize(3);
+      executeFenced("delete i from customer c join invoice i on i.customer_id = c.id where i.due");
+      customer.invoices.removeIf(invoice -> invoice.due);
 
-          Object argument = passesEntity ? customer : customer.id;
-          fencedWith(argument, () -> assertThat(customer().invoices).hasSize(2));
-        });
+      Object argument = passesEntity ? customer : customer.id;
+      fencedWith(argument, () -> assertThat(customer().invoices).hasSize(2));
+    });
 
     assertThat(stored("select count(*) from invoice")).isEqualTo(2);
   }

@@ -193,11 +193,10 @@ class RoutingTest {
 
       scopes.fenced(() -> asTenant("uses the default", () -> deposit(app)));
       scopes.fenced(() -> asTenant("acme", () -> scopes.suspended(() -> deposit(app))));
-      scopes.fenced(
-          () -> {
-            deposit(app);
-            asTenant("acme", () -> deposit(app)); // the transaction has its database by now
-          });
+      scopes.fenced(() -> {
+        deposit(app);
+        asTenant("acme", () -> deposit(app)); // the transaction has its database by now
+      });
     }
 
     assertBalances(3, 1);

@@ -99,11 +99,10 @@ class SecondWriterTest extends RequestShapes {
     for (int step = 0; !isComplete.get(); step++) {
       int calls = step;
       reset();
-      shop.request(
-          () -> {
-            isComplete.set(runFirstCalls(shape, calls));
-            assertSeenOrRejected(shape, calls, commit(writes));
-          });
+      shop.request(() -> {
+        isComplete.set(runFirstCalls(shape, calls));
+        assertSeenOrRejected(shape, calls, commit(writes));
+      });
     }
   }
 

@@ -45,12 +45,11 @@ class SnapshotTest {
 
   @Test
   void theSnapshotBeginsAfterTheFence() throws Throwable {
-    shop.request(
-        () -> {
-          shop.entities.createQuery("select count(*) from item").getSingleResult();
-          otherHost.execute("update item set stock = stock - 1");
-          app.bean(Till.class).sell(1);
-        });
+    shop.request(() -> {
+      shop.entities.createQuery("select count(*) from item").getSingleResult();
+      otherHost.execute("update item set stock = stock - 1");
+      app.bean(Till.class).sell(1);
+    });
 
     assertThat(stock()).isEqualTo(98);
   }
@@ -64,26 +63,24 @@ class SnapshotTest {
 
   @Test
   void aModifiedEntityIsSavedWithoutAnotherWrite() throws Throwable {
-    shop.request(
-        () -> {
-          shop.entities.find(Item.class, 1L).sell();
-          app.bean(Till.class).sell(1);
-        });
+    shop.request(() -> {
+      shop.entities.find(Item.class, 1L).sell();
+      app.bean(Till.class).sell(1);
+    });
 
     assertThat(stock()).isEqualTo(98);
   }
 
   @Test
   void aModifiedEntityIsRejectedAfterAnotherWrite() throws Throwable {
-    shop.request(
-        () -> {
-          shop.entities.find(Item.class, 1L).sell();
-          otherHost.execute("update item set stock = stock - 10");
+    shop.request(() -> {
+      shop.entities.find(Item.class, 1L).sell();
+      otherHost.execute("update item set stock = stock - 10");
 
-          assertThatThrownBy(() -> app.bean(Till.class).sell(1))
-              .isInstanceOf(OptimisticLockingFailureException.class)
-              .hasMessageContaining("Item.stock");
-        });
+      assertThatThrownBy(() -> app.bean(Till.class).sell(1))
+          .isInstanceOf(OptimisticLockingFailureException.class)
+          .hasMessageContaining("Item.stock");
+    });
 
     assertThat(stock()).isEqualTo(90);
   }

@@ -93,13 +93,12 @@ class UnfencedSessionTest {
 
   @Test
   void aJoinedTransactionKeepsItsOwnView() {
-    scopes.inTransaction(
-        () -> {
-          shelf();
-          sellBehindTheSession();
-          sell();
-          scopes.unfenced(() -> {});
-        });
+    scopes.inTransaction(() -> {
+      shelf();
+      sellBehindTheSession();
+      sell();
+      scopes.unfenced(() -> {});
+    });
 
     assertThat(shelf().stock).isEqualTo(99);
   }
@@ -121,11 +120,10 @@ class UnfencedSessionTest {
 
   @Test
   void aChangeOfOnlyTheCallerIsSaved() {
-    scopes.inTransaction(
-        () -> {
-          sell();
-          scopes.unfenced(this::sell);
-        });
+    scopes.inTransaction(() -> {
+      sell();
+      scopes.unfenced(this::sell);
+    });
 
     assertThat(shelf().stock).isEqualTo(98);
   }

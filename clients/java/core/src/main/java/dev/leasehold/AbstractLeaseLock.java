@@ -66,10 +66,9 @@ abstract class AbstractLeaseLock implements LeaseLock {
 
   static Hold requireHold(LeaseLock lock) {
     return lock.currentHold()
-        .orElseThrow(
-            () ->
-                new IllegalMonitorStateException(
-                    "this thread has not locked \"" + lock.getName() + "\""));
+        .orElseThrow(() ->
+            new IllegalMonitorStateException(
+                "this thread has not locked \"" + lock.getName() + "\""));
   }
 
   private boolean enterInterruptibly(long timeout, long maxHold) throws InterruptedException {

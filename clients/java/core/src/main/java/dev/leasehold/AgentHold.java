@@ -84,24 +84,22 @@ final class AgentHold implements Hold {
 
   /** Applies the grant for a request that was sent at {@code sent}. */
   void onGrant(Message response, long sent) {
-    locked(
-        () -> {
-          if (lease.isWaiting()) {
-            grant = new Grant(response);
-            long now = Clock.now();
-            minHoldEnd = now + options.minHoldNanos();
-            lease.grant(sent, response.validity(), options.maxHoldNanos(), now);
-          }
-        });
+    locked(() -> {
+      if (lease.isWaiting()) {
+        grant = new Grant(response);
+        long now = Clock.now();
+        minHoldEnd = now + options.minHoldNanos();
+        lease.grant(sent, response.validity(), options.maxHoldNanos(), now);
+      }
+    });
   }
 
   /** Begins to watch the deadline. Until then, a stale grant may wait for its check. */
   void startSupervision() {
-    locked(
-        () -> {
-          lease.startSupervision();
-          connection.watchdog().wakeBy(lease.nextCheckOrDeadline());
-        });
+    locked(() -> {
+      lease.startSupervision();
+      connection.watchdog().wakeBy(lease.nextCheckOrDeadline());
+    });
   }
 
   void unregister() {
@@ -110,13 +108,12 @@ final class AgentHold implements Hold {
 
   /** Cancels the wait, or releases a grant that has not reached the user. */
   void cancel() {
-    locked(
-        () -> {
-          lease.release();
-          unregister();
-          dropMinHold();
-          connection.release(id, response -> {});
-        });
+    locked(() -> {
+      lease.release();
+      unregister();
+      dropMinHold();
+      connection.release(id, response -> {});
+    });
   }
 
   /**
@@ -141,12 +138,11 @@ final class AgentHold implements Hold {
   }
 
   void cancelIfWaiting() {
-    locked(
-        () -> {
-          if (lease.isWaiting()) {
-            cancel();
-          }
-        });
+    locked(() -> {
+      if (lease.isWaiting()) {
+        cancel();
+      }
+    });
   }
 
   HoldContext context() {
@@ -169,13 +165,12 @@ final class AgentHold implements Hold {
 
   /** Interrupts the acquiring thread, unless it has left the critical section. */
   void interruptHolder() {
-    locked(
-        () -> {
-          Thread holder = context.thread();
-          if (holder != null && !lease.isReleased()) {
-            holder.interrupt();
-          }
-        });
+    locked(() -> {
+      Thread holder = context.thread();
+      if (holder != null && !lease.isReleased()) {
+        holder.interrupt();
+      }
+    });
   }
 
   /** Sends a check or expires the hold if that is due. Returns when to call this again. */
@@ -247,22 +242,21 @@ final class AgentHold implements Hold {
 
   /** Makes a loss final, and notifies the user. */
   void lose(LossReason reason, String why) {
-    locked(
-        () -> {
-          if (loss == null) {
-            loss = new Loss(reason, why, Instant.now().truncatedTo(ChronoUnit.MILLIS));
-          }
-          if (!lease.lose()) {
-            return; // the response to the release decides
-          }
+    locked(() -> {
+      if (loss == null) {
+        loss = new Loss(reason, why, Instant.now().truncatedTo(ChronoUnit.MILLIS));
+      }
+      if (!lease.lose()) {
+        return; // the response to the release decides
+      }
 
-          endGrace();
-          notifyCallbacks();
+      endGrace();
+      notifyCallbacks();
 
-          // The work may go on until its last confirmed deadline, so the lock is not freed yet. At
-          // that deadline, supervise() frees it.
-          connection.watchdog().wakeBy(lease.deadline());
-        });
+      // The work may go on until its last confirmed deadline, so the lock is not freed yet. At
+      // that deadline, supervise() frees it.
+      connection.watchdog().wakeBy(lease.deadline());
+    });
   }
 
   /** Lets the agent free the lock of a lost hold. Later calls do nothing. */
@@ -314,17 +308,16 @@ final class AgentHold implements Hold {
 
   /** Sends a request whose response confirms the deadline. */
   private void refresh(String request, Consumer<Message> then) {
-    locked(
-        () -> {
-          int generation = lease.startCheck();
-          long sent = Clock.now();
-          connection.send(
-              request,
-              response -> {
-                locked(() -> onRefreshed(sent, generation, response));
-                then.accept(response);
-              });
-        });
+    locked(() -> {
+      int generation = lease.startCheck();
+      long sent = Clock.now();
+      connection.send(
+          request,
+          response -> {
+            locked(() -> onRefreshed(sent, generation, response));
+            then.accept(response);
+          });
+    });
   }
 
   private void onRefreshed(long sent, int generation, Message response) {
@@ -410,12 +403,11 @@ final class AgentHold implements Hold {
   /** Like {@link #extend(long)}, but neither checks the hold nor waits for the agent. */
   CompletableFuture<Message> sendMaxHold(long maxHold) {
     CompletableFuture<Message> done = new CompletableFuture<>();
-    locked(
-        () -> {
-          lease.setMaxHold(maxHold, Clock.now());
-          connection.watchdog().wakeBy(lease.deadline());
-          refresh(Protocol.setMaxHold(id, maxHold), done::complete);
-        });
+    locked(() -> {
+      lease.setMaxHold(maxHold, Clock.now());
+      connection.watchdog().wakeBy(lease.deadline());
+      refresh(Protocol.setMaxHold(id, maxHold), done::complete);
+    });
     return done;
   }
 
@@ -494,13 +486,12 @@ final class AgentHold implements Hold {
 
   /** Like {@link #onLost}, but a busy callback executor cannot delay it. */
   void addInternalLossCallback(Consumer<? super LockLostException> callback) {
-    locked(
-        () -> {
-          callbacks.add(callback);
-          if (lease.isLost()) {
-            notifyCallbacks();
-          }
-        });
+    locked(() -> {
+      callbacks.add(callback);
+      if (lease.isLost()) {
+        notifyCallbacks();
+      }
+    });
   }
 
   @Override

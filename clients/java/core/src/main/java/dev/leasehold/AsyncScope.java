@@ -25,14 +25,13 @@ final class AsyncScope<T extends @Nullable Object> {
 
   CompletableFuture<T> start(Acquisition wait) {
     CompletableFuture<AgentHold> granted = new CompletableFuture<>();
-    granted.whenComplete(
-        (hold, error) -> {
-          if (error == null) {
-            run(hold);
-          } else {
-            result.completeExceptionally(error);
-          }
-        });
+    granted.whenComplete((hold, error) -> {
+      if (error == null) {
+        run(hold);
+      } else {
+        result.completeExceptionally(error);
+      }
+    });
     result.whenComplete((value, error) -> granted.cancel(false));
     wait.async(granted, hold -> hold.orElseThrow(wait::busy));
     return result;

@@ -197,12 +197,11 @@ final class Connection {
 
   /** Fails the calls whose deadline has passed. */
   void failOverdue(long now, Message error) {
-    calls.forEach(
-        (id, call) -> {
-          if (call.deadline <= now) {
-            complete(id, error);
-          }
-        });
+    calls.forEach((id, call) -> {
+      if (call.deadline <= now) {
+        complete(id, error);
+      }
+    });
   }
 
   /** Ends the connection. Its holds are lost before the agent can release them. */

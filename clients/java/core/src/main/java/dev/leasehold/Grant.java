@@ -36,9 +36,8 @@ record Grant(Message response) {
 
     Map<String, Fence> fences = new HashMap<>();
     tokens(firstName)
-        .forEach(
-            (name, token) ->
-                fences.put(name, new Fence(name, token, claims.text(name, firstClaim))));
+        .forEach((name, token) ->
+            fences.put(name, new Fence(name, token, claims.text(name, firstClaim))));
     return Map.copyOf(fences);
   }
 

@@ -190,16 +190,15 @@ final class Releaser {
     hold.context().reportEndResponse(response);
     boolean isLost = "lost".equals(response.text("error"));
 
-    hold.locked(
-        () -> {
-          hold.unregister();
-          if (isLost) {
-            hold.lose(LossReason.STORE, "the store no longer had it when it was detached");
-            hold.loseAtRelease();
-          } else {
-            hold.clearLoss();
-          }
-        });
+    hold.locked(() -> {
+      hold.unregister();
+      if (isLost) {
+        hold.lose(LossReason.STORE, "the store no longer had it when it was detached");
+        hold.loseAtRelease();
+      } else {
+        hold.clearLoss();
+      }
+    });
     return isLost ? Outcome.LOST : Outcome.RELEASED;
   }
 

@@ -154,13 +154,12 @@ class LeaseLockTest extends Fixture {
       int arrival = i;
       LeaseLock lock = clients.get(i % 2).getFairLock(name);
       waiters.add(
-          spawn(
-              () -> {
-                lock.lock();
-                served.add(arrival);
-                lock.unlock();
-                return null;
-              }));
+          spawn(() -> {
+            lock.lock();
+            served.add(arrival);
+            lock.unlock();
+            return null;
+          }));
       untilWaiters(clients.get(0), i + 1);
     }
     first.unlock();
@@ -423,17 +422,15 @@ class LeaseLockTest extends Fixture {
 
     List<Future<Object>> threads =
         Stream.of(locks.getMultiLock(a, b), locks.getMultiLock(b, a))
-            .map(
-                lock ->
-                    spawn(
-                        () -> {
-                          for (int i = 0; i < 100; i++) {
-                            lock.lock();
-                            count[0]++;
-                            lock.unlock();
-                          }
-                          return null;
-                        }))
+            .map(lock ->
+                spawn(() -> {
+                  for (int i = 0; i < 100; i++) {
+                    lock.lock();
+                    count[0]++;
+                    lock.unlock();
+                  }
+                  return null;
+                }))
             .toList();
 
     for (Future<Object> thread : threads) {

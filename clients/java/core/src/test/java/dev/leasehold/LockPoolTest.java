@@ -96,19 +96,16 @@ class LockPoolTest extends Fixture {
     CompletableFuture<Hold> entered = new CompletableFuture<>();
     CompletableFuture<String> work = new CompletableFuture<>();
 
-    assertThatThrownBy(
-            () ->
-                pool.withLock(
-                    hold -> {
-                      throw new IOException(hold.name());
-                    }))
+    assertThatThrownBy(() ->
+            pool.withLock(hold -> {
+              throw new IOException(hold.name());
+            }))
         .hasMessage(name + ":0");
     CompletableFuture<String> scope =
-        pool.withLockAsync(
-            hold -> {
-              entered.complete(hold);
-              return work;
-            });
+        pool.withLockAsync(hold -> {
+          entered.complete(hold);
+          return work;
+        });
 
     assertThat(locks.tryAcquire(result(entered).name())).isEmpty();
     work.complete("done");
@@ -347,11 +344,10 @@ class LockPoolTest extends Fixture {
 
     CompletableFuture<Hold> waiter = locks.getPool(name, 2).several(2).acquireAsync();
 
-    until(
-        () ->
-            locks.list().stream()
-                .filter(lock -> lock.name().equals(name) && lock.holders().isEmpty())
-                .anyMatch(lock -> lock.poolSize() == 2 && lock.waiters().size() == 1));
+    until(() ->
+        locks.list().stream()
+            .filter(lock -> lock.name().equals(name) && lock.holders().isEmpty())
+            .anyMatch(lock -> lock.poolSize() == 2 && lock.waiters().size() == 1));
     assertThat(locks.inspect(name + ":0").poolSize()).isZero();
     waiter.cancel(false);
   }
@@ -364,10 +360,9 @@ class LockPoolTest extends Fixture {
     }
     assertThatThrownBy(() -> locks.getPool(name, List.of())).hasMessageContaining("not 0");
     Stream.of(DEFAULTS.read(), DEFAULTS.write(), DEFAULTS.permits(1, 2))
-        .forEach(
-            options ->
-                assertThatThrownBy(() -> locks.getPool(name, COLORS, options))
-                    .isInstanceOf(IllegalArgumentException.class));
+        .forEach(options ->
+            assertThatThrownBy(() -> locks.getPool(name, COLORS, options))
+                .isInstanceOf(IllegalArgumentException.class));
     assertThatThrownBy(locks.getPool(name, List.of("red", "x".repeat(512)))::acquire)
         .isInstanceOf(InvalidRequestException.class);
 

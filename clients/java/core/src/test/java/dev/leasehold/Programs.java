@@ -56,12 +56,11 @@ public final class Programs {
     CompletableFuture<Boolean> done = new CompletableFuture<>();
     Runtime.getRuntime()
         .addShutdownHook(
-            new Thread(
-                () -> {
-                  locks.closeWhenIdle();
-                  System.out.println("shutting down");
-                  done.join();
-                }));
+            new Thread(() -> {
+              locks.closeWhenIdle();
+              System.out.println("shutting down");
+              done.join();
+            }));
     System.out.println("held");
     System.in.read();
     System.out.println(lock.isHeldByCurrentThread() ? "still held" : "lost");

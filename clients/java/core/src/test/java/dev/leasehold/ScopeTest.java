@@ -45,11 +45,10 @@ class ScopeTest extends Fixture {
     assertThat(both.tokens()).containsOnlyKeys("a", "b");
     assertThatThrownBy(() -> result(locks.withLockAsync(name, DEFAULTS, hold -> null)))
         .hasCauseInstanceOf(NullPointerException.class);
-    assertThatThrownBy(
-            () ->
-                result(
-                    locks.withLockAsync(
-                        name, DEFAULTS, hold -> CompletableFuture.failedFuture(new IOException()))))
+    assertThatThrownBy(() ->
+            result(
+                locks.withLockAsync(
+                    name, DEFAULTS, hold -> CompletableFuture.failedFuture(new IOException()))))
         .hasCauseInstanceOf(IOException.class);
 
     assertThat(locks.list()).isEmpty();

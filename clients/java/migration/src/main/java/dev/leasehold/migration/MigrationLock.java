@@ -33,21 +33,19 @@ public class MigrationLock implements Lock {
   @Override
   public void lock() {
     oldLock.lock();
-    acquireNewOrReleaseOld(
-        () -> {
-          newLock.lock();
-          return true;
-        });
+    acquireNewOrReleaseOld(() -> {
+      newLock.lock();
+      return true;
+    });
   }
 
   @Override
   public void lockInterruptibly() throws InterruptedException {
     oldLock.lockInterruptibly();
-    acquireNewOrReleaseOld(
-        () -> {
-          newLock.lockInterruptibly();
-          return true;
-        });
+    acquireNewOrReleaseOld(() -> {
+      newLock.lockInterruptibly();
+      return true;
+    });
   }
 
   @Override

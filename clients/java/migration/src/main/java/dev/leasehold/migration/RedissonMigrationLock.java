@@ -65,12 +65,9 @@ public final class RedissonMigrationLock extends MigrationLock {
     long wait = waitTime <= 0 ? 0 : millis(waitTime, unit);
     long lease = millis(leaseTime, unit);
     return oldLock.tryLock(wait, lease + wait + MARGIN_MILLIS, MILLISECONDS)
-        && acquireNewOrReleaseOld(
-            () ->
-                newLock.tryLock(
-                    nanosLeft(start, unit.toNanos(waitTime)),
-                    unit.toNanos(leaseTime),
-                    NANOSECONDS));
+        && acquireNewOrReleaseOld(() ->
+            newLock.tryLock(
+                nanosLeft(start, unit.toNanos(waitTime)), unit.toNanos(leaseTime), NANOSECONDS));
   }
 
   /**

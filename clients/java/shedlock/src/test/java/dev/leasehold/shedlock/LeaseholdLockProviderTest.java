@@ -171,10 +171,9 @@ class LeaseholdLockProviderTest {
     LockProvider interrupting = new LeaseholdLockProvider(locks, LockOptions::interruptOnLoss);
     Task job = () -> Thread.sleep(LONG.toMillis());
 
-    assertThatThrownBy(
-            () ->
-                new DefaultLockingTaskExecutor(interrupting)
-                    .executeWithLock(job, job(ofSeconds(3), ZERO)))
+    assertThatThrownBy(() ->
+            new DefaultLockingTaskExecutor(interrupting)
+                .executeWithLock(job, job(ofSeconds(3), ZERO)))
         .isInstanceOf(InterruptedException.class);
   }
 

@@ -58,11 +58,10 @@ final class CoroutineHolds extends AbstractCoroutineContextElement
       action.run();
       return;
     }
-    started.invokeOnCompletion(
-        cause -> {
-          action.run();
-          return Unit.INSTANCE;
-        });
+    started.invokeOnCompletion(cause -> {
+      action.run();
+      return Unit.INSTANCE;
+    });
   }
 
   @Override

@@ -163,9 +163,8 @@ final class DisconnectDetector implements TransactionSynchronization {
   private static boolean isDisconnect(@Nullable Throwable failure) {
     return sqlErrors(failure).stream()
         .map(error -> String.valueOf(error.getSQLState()))
-        .anyMatch(
-            state ->
-                state.startsWith(CONNECTION_ERROR_CLASS) || SESSION_ENDED_STATES.contains(state));
+        .anyMatch(state ->
+            state.startsWith(CONNECTION_ERROR_CLASS) || SESSION_ENDED_STATES.contains(state));
   }
 
   private static boolean isTimeout(@Nullable Throwable failure) {

@@ -128,12 +128,11 @@ record HoldGroup(
   public void onLost(Consumer<? super LockLostException> callback) {
     AtomicBoolean isReported = new AtomicBoolean();
     for (Hold part : parts) {
-      part.onLost(
-          loss -> {
-            if (!isReported.getAndSet(true)) {
-              callback.accept(loss);
-            }
-          });
+      part.onLost(loss -> {
+        if (!isReported.getAndSet(true)) {
+          callback.accept(loss);
+        }
+      });
     }
   }
 

@@ -182,11 +182,10 @@ final class ReactiveTransactions extends StaticMethodMatcherPointcutAdvisor {
 
     @Override
     public Mono<Void> afterCompletion(int status) {
-      return Mono.fromRunnable(
-          () -> {
-            retained.forEach(ReactiveSection::releaseLocks);
-            retained.clear();
-          });
+      return Mono.fromRunnable(() -> {
+        retained.forEach(ReactiveSection::releaseLocks);
+        retained.clear();
+      });
     }
   }
 }

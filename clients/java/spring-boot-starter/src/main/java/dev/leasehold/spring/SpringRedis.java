@@ -79,10 +79,9 @@ final class SpringRedis {
     // There is no default store: with a local file or localhost, each host would get its own locks.
     Store ofBean =
         storeOfBean(environment, beans)
-            .orElseThrow(
-                () ->
-                    new IllegalStateException(
-                        "set leasehold.url to the store of the locks, such as redis://localhost, or to memory: in tests; or name a server in spring.data.redis.*"));
+            .orElseThrow(() ->
+                new IllegalStateException(
+                    "set leasehold.url to the store of the locks, such as redis://localhost, or to memory: in tests; or name a server in spring.data.redis.*"));
     LOG.info("locks are stored in " + ofBean + ", from the connection-details bean");
     ofBean.warnings().forEach(LOG::warn);
     return ofBean.url();
@@ -109,9 +108,8 @@ final class SpringRedis {
 
   private static Optional<Store> storeOfBean(Environment environment, ListableBeanFactory beans) {
     return RedisDetails.find(beans)
-        .flatMap(
-            details ->
-                new SpringRedis(details.asProperties(environment), details.trustStore()).store());
+        .flatMap(details ->
+            new SpringRedis(details.asProperties(environment), details.trustStore()).store());
   }
 
   /** Returns nothing if the properties name no server, and so rely on the default. */

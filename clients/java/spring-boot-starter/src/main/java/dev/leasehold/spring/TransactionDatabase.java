@@ -96,10 +96,9 @@ final class TransactionDatabase {
   }
 
   void write(List<Fence> fences) {
-    template.execute(
-        (Connection connection) -> {
-          FenceTable.write(connection, fences);
-          return true;
-        });
+    template.execute((Connection connection) -> {
+      FenceTable.write(connection, fences);
+      return true;
+    });
   }
 }

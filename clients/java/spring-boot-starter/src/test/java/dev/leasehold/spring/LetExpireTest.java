@@ -102,10 +102,9 @@ class LetExpireTest {
 
     assertThat(service.mono("reactive", () -> nested).block()).isTrue();
 
-    Apps.await(
-        () ->
-            locks.inspect("reactive").holders().stream()
-                .noneMatch(claim -> claim.state().equals("live")));
+    Apps.await(() ->
+        locks.inspect("reactive").holders().stream()
+            .noneMatch(claim -> claim.state().equals("live")));
     assertBlockedForAnHour("reactive");
   }
 

@@ -172,10 +172,9 @@ class LockedTest {
     try (Hold other = locks.acquire("optional")) {
       assertThatThrownBy(() -> service.run("optional", () -> 1))
           .isInstanceOf(LockBusyException.class);
-      service.optional(
-          () -> {
-            throw new AssertionError("it ran");
-          });
+      service.optional(() -> {
+        throw new AssertionError("it ran");
+      });
     }
   }
 
@@ -251,14 +250,13 @@ class LockedTest {
   void aLossIsThrownButNeverMasksTheMethodsException() {
     assertThatThrownBy(() -> service.run("c", () -> revoke("c")))
         .isInstanceOf(LockLostException.class);
-    assertThatThrownBy(
-            () ->
-                service.run(
-                    "c",
-                    () -> {
-                      revoke("c");
-                      throw new IOException();
-                    }))
+    assertThatThrownBy(() ->
+            service.run(
+                "c",
+                () -> {
+                  revoke("c");
+                  throw new IOException();
+                }))
         .isInstanceOf(IOException.class)
         .satisfies(e -> assertThat(e.getSuppressed()[0]).isInstanceOf(LockLostException.class));
   }

@@ -90,21 +90,21 @@ class ManualTest {
   /** Gives a method the types that it assumes. This module has no JPA, so it is only compiled. */
   private static String inClass(String method) {
     return """
-        class School%x {
-          interface Student {}
-          interface Place { void cancel(); }
-          interface Course {
-            List<Place> getPlaces();
-            void addPlace(Student student);
-            int getFreeSeats();
-            void setFreeSeats(int seats);
-          }
-          interface Courses { Optional<Course> findById(long id); Course save(Course course); }
+    class School%x {
+      interface Student {}
+      interface Place { void cancel(); }
+      interface Course {
+        List<Place> getPlaces();
+        void addPlace(Student student);
+        int getFreeSeats();
+        void setFreeSeats(int seats);
+      }
+      interface Courses { Optional<Course> findById(long id); Course save(Course course); }
 
-          Courses courses;
-          %s
-        }
-        """
+      Courses courses;
+      %s
+    }
+    """
         .formatted(method.hashCode(), method);
   }
 
@@ -163,9 +163,8 @@ class ManualTest {
     Stream<String> properties =
         String.join("", snippets("clients/spring.md", "properties"))
             .lines()
-            .filter(
-                line ->
-                    !line.startsWith("spring.datasource.") && !line.startsWith("leasehold.url="));
+            .filter(line ->
+                !line.startsWith("spring.datasource.") && !line.startsWith("leasehold.url="));
     Stream<String> overrides = Stream.of("leasehold.url=memory:manual");
 
     return new SpringApplicationBuilder(

@@ -243,12 +243,8 @@ class ReactiveTest {
             "a",
             () ->
                 token()
-                    .flatMap(
-                        outer ->
-                            service
-                                .flux("a", "b", () -> token().flux())
-                                .single()
-                                .map(outer::equals)));
+                    .flatMap(outer ->
+                        service.flux("a", "b", () -> token().flux()).single().map(outer::equals)));
 
     assertThat(isSame.block()).isTrue();
   }

@@ -105,11 +105,10 @@ class ScheduledTest {
     public static void main(String[] args) {
       Apps.minimal(SlowJob.class, args[0], "spring.lifecycle.timeout-per-shutdown-phase=100ms");
       SpringApplication.getShutdownHandlers()
-          .add(
-              () -> {
-                System.out.println("context closed");
-                MAY_EXIT.acquireUninterruptibly();
-              });
+          .add(() -> {
+            System.out.println("context closed");
+            MAY_EXIT.acquireUninterruptibly();
+          });
       System.out.println("started");
     }
 

@@ -74,12 +74,11 @@ class ShutdownTest {
     Leasehold locks = app.getBean(Leasehold.class);
     Orders orders = app.getBean(Orders.class);
     Workers workers = app.getBean(Workers.class);
-    workers.submit(
-        () -> {
-          workers.draining.await();
-          orders.pay("queued task");
-          return null;
-        });
+    workers.submit(() -> {
+      workers.draining.await();
+      orders.pay("queued task");
+      return null;
+    });
 
     app.close();
 

@@ -112,21 +112,19 @@ class TelemetryTest {
     /** Returns these attributes of each span with the name, joined by spaces. */
     List<String> values(String name, String... keys) {
       return spans(name)
-          .map(
-              span ->
-                  Stream.of(keys)
-                      .map(key -> span.getAttributes().get(AttributeKey.stringKey(key)))
-                      .filter(Objects::nonNull)
-                      .collect(Collectors.joining(" ")))
+          .map(span ->
+              Stream.of(keys)
+                  .map(key -> span.getAttributes().get(AttributeKey.stringKey(key)))
+                  .filter(Objects::nonNull)
+                  .collect(Collectors.joining(" ")))
           .toList();
     }
 
     List<String> parents(String name) {
       return spans(name)
-          .flatMap(
-              child ->
-                  exporter.getFinishedSpanItems().stream()
-                      .filter(span -> span.getSpanId().equals(child.getParentSpanId())))
+          .flatMap(child ->
+              exporter.getFinishedSpanItems().stream()
+                  .filter(span -> span.getSpanId().equals(child.getParentSpanId())))
           .map(SpanData::getName)
           .toList();
     }
@@ -158,12 +156,11 @@ class TelemetryTest {
         assertThat(app.registry.getCurrentObservation()).isSameAs(request);
       }
       Mono<Boolean> work =
-          Mono.deferContextual(
-              context -> {
-                Observation parent = context.get("micrometer.observation");
-                parent.scoped(app::work);
-                return Mono.just(true);
-              });
+          Mono.deferContextual(context -> {
+            Observation parent = context.get("micrometer.observation");
+            parent.scoped(app::work);
+            return Mono.just(true);
+          });
       app.service
           .mono(work)
           .contextWrite(view -> view.put("micrometer.observation", request))
@@ -282,11 +279,10 @@ class TelemetryTest {
         var rival = app.locks.acquire("gpu:0")) {
       app.locks
           .getPool("gpu", 2)
-          .withLock(
-              hold -> {
-                app.work();
-                return hold.member();
-              });
+          .withLock(hold -> {
+            app.work();
+            return hold.member();
+          });
 
       assertThat(app.values(WAIT, "leasehold.lock.name")).containsExactly(rival.name(), "gpu:1");
       assertThat(app.values(HOLD, "leasehold.lock.name", OUTCOME))

@@ -145,14 +145,13 @@ class TransactionTest {
     for (boolean rollBack : List.of(false, true)) {
       for (Runnable call :
           List.<Runnable>of(() -> account.plain(() -> {}), () -> account.future().join())) {
-        transactions.executeWithoutResult(
-            status -> {
-              call.run();
-              assertThat(locks.tryAcquire("account")).isEmpty();
-              if (rollBack) {
-                status.setRollbackOnly();
-              }
-            });
+        transactions.executeWithoutResult(status -> {
+          call.run();
+          assertThat(locks.tryAcquire("account")).isEmpty();
+          if (rollBack) {
+            status.setRollbackOnly();
+          }
+        });
         Apps.await(() -> !locks.getLock("account").isLocked());
       }
     }

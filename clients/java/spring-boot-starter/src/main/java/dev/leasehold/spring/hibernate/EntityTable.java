@@ -42,12 +42,11 @@ final class EntityTable {
     String table = persister.getMappedTableDetails().getTableName();
     StringJoiner columns = new StringJoiner(", ").add("1");
 
-    persister.forEachSelectable(
-        (index, column) -> {
-          if (!column.isFormula() && table.equals(column.getContainingTableExpression())) {
-            columns.add("probe." + column.getSelectionExpression());
-          }
-        });
+    persister.forEachSelectable((index, column) -> {
+      if (!column.isFormula() && table.equals(column.getContainingTableExpression())) {
+        columns.add("probe." + column.getSelectionExpression());
+      }
+    });
 
     return "SELECT " + columns + " FROM " + table + " probe WHERE 1 = 0";
   }

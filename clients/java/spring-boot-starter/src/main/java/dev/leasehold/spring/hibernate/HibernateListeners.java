@@ -56,11 +56,10 @@ final class HibernateListeners {
     }
 
     StatementInspector configured = options.getStatementInspector();
-    options.applyStatementInspector(
-        sql -> {
-          Internals.attempt(() -> SessionHistory.noteStatement(sql));
-          return configured == null ? sql : configured.inspect(sql);
-        });
+    options.applyStatementInspector(sql -> {
+      Internals.attempt(() -> SessionHistory.noteStatement(sql));
+      return configured == null ? sql : configured.inspect(sql);
+    });
   }
 
   /** Wraps Hibernate's listeners, so that no {@code @PostLoad} method runs for a copy. */

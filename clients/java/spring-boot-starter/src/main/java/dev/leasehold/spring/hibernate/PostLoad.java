@@ -58,14 +58,13 @@ final class PostLoad {
       return;
     }
 
-    oldResults.forEach(
-        (field, oldResult) -> {
-          // Null is no default: it clears a cache that the old values have filled.
-          Object result = ReflectionUtils.getField(field, entity.instance);
-          if (result != null && result.equals(oldResult)) {
-            ReflectionUtils.setField(field, entity.instance, before.get(field));
-          }
-        });
+    oldResults.forEach((field, oldResult) -> {
+      // Null is no default: it clears a cache that the old values have filled.
+      Object result = ReflectionUtils.getField(field, entity.instance);
+      if (result != null && result.equals(oldResult)) {
+        ReflectionUtils.setField(field, entity.instance, before.get(field));
+      }
+    });
   }
 
   void run() {

@@ -354,13 +354,12 @@ final class SessionHistory implements SessionEventListener {
   Set<String> directWritesSince(Note note, Set<String> tables) {
     Set<String> columns = new HashSet<>();
 
-    directWrites.forEach(
-        (write, count) -> {
-          boolean isAffected = tables.contains(write.table()) || write.table().equals(SqlText.ALL);
-          if (isAffected && count > note.readAt) {
-            columns.add(write.column());
-          }
-        });
+    directWrites.forEach((write, count) -> {
+      boolean isAffected = tables.contains(write.table()) || write.table().equals(SqlText.ALL);
+      if (isAffected && count > note.readAt) {
+        columns.add(write.column());
+      }
+    });
     return columns;
   }
 

@@ -225,16 +225,15 @@ class SqlTextTest {
   @TestFactory
   Stream<DynamicTest> aLongTableListIsScannedInLinearTime() {
     return Stream.of("join item i ", ", item", "(", "update a, ", "delete a, ", "\\'", "`a`.", "''")
-        .map(
-            part ->
-                dynamicTest(
-                    part,
-                    () -> {
-                      SqlText text =
-                          new SqlText("update orders, " + part.repeat(200_000) + " set a = 1");
+        .map(part ->
+            dynamicTest(
+                part,
+                () -> {
+                  SqlText text =
+                      new SqlText("update orders, " + part.repeat(200_000) + " set a = 1");
 
-                      assertTimeoutPreemptively(Duration.ofMinutes(1), text::writes);
-                    }));
+                  assertTimeoutPreemptively(Duration.ofMinutes(1), text::writes);
+                }));
   }
 
   private static Set<String> writes(SqlText text) {
