@@ -32,15 +32,14 @@ export async function nextCredentialsRequest(provider: CredentialProvider): Prom
 
 /** A call that hangs must not stop later ones. */
 async function callWithTimeout(provider: CredentialProvider): Promise<Credentials> {
-  let timer: Timer | undefined;
-  const timeout = new Promise<never>((_, reject) => {
-    timer = new Timer(() => reject(new Error("it did not return in time"))).start(PROVIDER_TIMEOUT);
-  });
+  const { promise: timeout, reject } = Promise.withResolvers<never>();
+  const timer = new Timer(() => reject(new Error("it did not return in time")));
+  timer.start(PROVIDER_TIMEOUT);
 
   try {
     return await Promise.race([provider(), timeout]);
   } finally {
-    timer?.stop();
+    timer.stop();
   }
 }
 

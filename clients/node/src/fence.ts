@@ -151,7 +151,8 @@ function writeStatement(database: Database, { name, token, claim }: Fence): stri
 
 /** @internal */
 export function fencedValue(client: RedisClient, key: string, fence: Fence): FencedValue {
-  if (!("eval" in Object(client))) throw invalid("the client", "one of ioredis or redis", client);
+  if (!("eval" in (Object(client) as object)))
+    throw invalid("the client", "one of ioredis or redis", client);
 
   const keys = [text("the key", key), `${key}:fence`];
   const redis = client as unknown as { eval(...args: unknown[]): Promise<string | null> };

@@ -28,10 +28,7 @@ import type { Database, ExecuteSql, SqlConnection } from "./transaction.js";
 import { watchForAwait } from "./unawaited.js";
 
 /** The promise that `finish` returns, to be resolved once the release or the detach is complete. */
-interface Ending {
-  promise: Promise<void>;
-  resolve: (completion?: Promise<void>) => void;
-}
+type Ending = PromiseWithResolvers<void>;
 
 /** @internal */
 export class Hold implements Held, Subscriber {
@@ -339,14 +336,13 @@ export class Hold implements Held, Subscriber {
 
   /** Ends the lease, and aborts `endSignal`. Call it before any request that gives the lock up. */
   #end(): Ending {
-    let resolve!: Ending["resolve"];
-    const promise = new Promise<void>((settle) => (resolve = settle));
-    this.#released = promise;
+    const ending: Ending = Promise.withResolvers();
+    this.#released = ending.promise;
     this.#lease.end();
 
     // This comes last, since a listener may call `release` again.
     this.#endController?.abort(this.#endReason());
-    return { promise, resolve };
+    return ending;
   }
 
   #sendRelease(wasCertain: boolean, resolve: () => void): void {

@@ -123,7 +123,7 @@ export class Locks implements AsyncDisposable {
    */
   lockAll(names: Iterable<string>, options: LockOptions & { shared?: boolean } = {}): Lock {
     const { shared, ...rest } = object(options);
-    if (typeof names === "string" || !(Symbol.iterator in Object(names))) {
+    if (typeof names === "string" || !(Symbol.iterator in (Object(names) as object))) {
       throw invalid("the names", "an array of strings", names);
     }
 

@@ -95,7 +95,7 @@ const MAX_MEMBERS = 4096;
 
 /** @internal Returns the members of a pool as the agent reads them, each once. */
 export function membersOf(members: Iterable<unknown>): string[] {
-  if (typeof members === "string" || !(Symbol.iterator in Object(members))) {
+  if (typeof members === "string" || !(Symbol.iterator in (Object(members) as object))) {
     throw invalid("the members", 'an array such as ["red", "green"] or [0, 1]', members);
   }
 

@@ -67,10 +67,10 @@ export async function requireErrorReports(
 function isResponse(result: unknown): boolean {
   if (typeof result === "number") return result > 0;
   if (Array.isArray(result)) return true;
-  return ["rows", "rowCount", "affectedRows"].some((field) => field in Object(result));
+  return ["rows", "rowCount", "affectedRows"].some((field) => field in (Object(result) as object));
 }
 
 /** Whether it is what `sql.raw` of Kysely or Drizzle returns, which an `await` does not execute. */
 function isQuery(result: unknown): boolean {
-  return ["isRawBuilder", "queryChunks"].some((field) => field in Object(result));
+  return ["isRawBuilder", "queryChunks"].some((field) => field in (Object(result) as object));
 }

@@ -82,7 +82,9 @@ export class ThreadTransport implements Transport {
       workerData,
       transferList: [port],
     });
-    worker.on("error", (error) => receiver.onEnd(`the agent's thread failed: ${error.message}`));
+    worker.on("error", (error: Error) =>
+      receiver.onEnd(`the agent's thread failed: ${error.message}`),
+    );
     worker.unref();
 
     port1.on("message", (report: Report) => this.#deliver(report));

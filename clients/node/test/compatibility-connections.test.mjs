@@ -71,5 +71,5 @@ test("the errors, with import and require", async () => {
   await assert.rejects(async () => memory.acquire(""), leasehold.InvalidRequestError);
   await assert.rejects(memory.acquire("a", { replicas: 1 }), leasehold.UnsupportedError);
   await assert.rejects(connect(url, { agent: join(newFolder(), "none") }).list(), NoAgentError);
-  await memory[Symbol.asyncDispose ?? Symbol.for("nodejs.asyncDispose")]();
+  await memory[Symbol.asyncDispose]();
 });

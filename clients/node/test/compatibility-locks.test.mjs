@@ -46,7 +46,7 @@ test("every way to acquire and release", async () => {
   await first.release();
   await first.release();
   const second = await locks.lock("ways").acquire({ timeout: 60_000 });
-  await second[Symbol.asyncDispose ?? Symbol.for("nodejs.asyncDispose")]();
+  await second[Symbol.asyncDispose]();
 
   const tokens = [first.token, second.token, await locks.using("ways", token)];
   tokens.push(await locks.using("ways", { ttl: HOUR }, token));

@@ -6,7 +6,7 @@ import { createRequire } from "node:module";
 import { test } from "node:test";
 import { PrometheusExporter } from "@opentelemetry/exporter-prometheus";
 import { MeterProvider } from "@opentelemetry/sdk-metrics";
-import * as tracing from "@opentelemetry/sdk-trace-base";
+import * as tracing from "@opentelemetry/sdk-trace";
 import { connect } from "leasehold-lock";
 import { openTelemetry } from "leasehold-lock/opentelemetry";
 import { lossOf } from "./support.mjs";
@@ -54,8 +54,8 @@ test("a hold shows its loss in aborted and error, and a listener sees the reason
 
 test("OpenTelemetry receives spans and metrics", async () => {
   const exporter = new tracing.InMemorySpanExporter();
-  const spanProcessors = [new tracing.SimpleSpanProcessor(exporter)];
-  const tracerProvider = new tracing.BasicTracerProvider({ spanProcessors });
+  const spanProcessors = [new tracing.SimpleSpanProcessor({ exporter })];
+  const tracerProvider = new tracing.TracerProvider({ spanProcessors });
   const reader = new PrometheusExporter({ preventServerStart: true });
   const meterProvider = new MeterProvider({ readers: [reader] });
   const client = connect("memory:", { listener: openTelemetry({ tracerProvider, meterProvider }) });

@@ -53,7 +53,7 @@ for (const page of [
   for (const { 1: loader, 2: source, index } of snippets) {
     test(`${page}:${text.slice(0, index).split("\n").length} runs`, async () => {
       const program = source.includes("sendAlert(") ? source + LOSE_A_LOCK : source;
-      const { code } = await transform(program, { loader, target: "node20" });
+      const { code } = await transform(program, { loader, target: "node26" });
 
       const output = await runModule(withContext(code));
 

@@ -51,7 +51,6 @@ for (const [command, platforms] of [
     await run("npm", ["ci", "--prefix", cwd, "--no-audit", ...offline()], { cwd });
 
     assert.equal(await node(file), "bigint");
-    // Only npm 11 rejects a lock file that lacks an optional dependency.
     const { packages } = JSON.parse(fs.readFileSync(join(cwd, "package-lock.json"), "utf8"));
     for (const name in packages["node_modules/leasehold-lock"].optionalDependencies) {
       assert(packages[`node_modules/${name}`], `the lock file lacks ${name}`);
@@ -93,7 +92,7 @@ test("the types work with nodenext in both module formats, and await using runs"
     void main();`;
   const files = [write("typed.mts", source), write("typed.cts", source)];
   const tsc = join(PACKAGE, "node_modules/typescript/bin/tsc");
-  const options = "--strict --module nodenext --target es2022 --skipDefaultLibCheck".split(" ");
+  const options = "--strict --module nodenext --target es2025 --skipDefaultLibCheck".split(" ");
 
   await run(process.execPath, [tsc, ...options, ...files], { cwd: project });
 

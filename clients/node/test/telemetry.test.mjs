@@ -11,7 +11,7 @@ import { context, metrics as globalMetrics, SpanStatusCode } from "@opentelemetr
 import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
 import { PrometheusExporter, PrometheusSerializer } from "@opentelemetry/exporter-prometheus";
 import { MeterProvider } from "@opentelemetry/sdk-metrics";
-import * as tracing from "@opentelemetry/sdk-trace-base";
+import * as tracing from "@opentelemetry/sdk-trace";
 import { BusyError, connect, InvalidRequestError, LostError } from "leasehold-lock";
 import { openTelemetry } from "leasehold-lock/opentelemetry";
 import { lossOf, PACKAGE, startRedis } from "./support.mjs";
@@ -24,8 +24,8 @@ context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
 /** Returns a client that reports to the SDK, and readers for its exporters. */
 function backend(wrap = (listener) => listener) {
   const exporter = new tracing.InMemorySpanExporter();
-  const spanProcessors = [new tracing.SimpleSpanProcessor(exporter)];
-  const tracerProvider = new tracing.BasicTracerProvider({ spanProcessors });
+  const spanProcessors = [new tracing.SimpleSpanProcessor({ exporter })];
+  const tracerProvider = new tracing.TracerProvider({ spanProcessors });
   const reader = new PrometheusExporter({ preventServerStart: true });
   const meterProvider = new MeterProvider({ readers: [reader] });
   const spans = (name) => exporter.getFinishedSpans().filter((span) => span.name === name);

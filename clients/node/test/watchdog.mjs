@@ -1,27 +1,34 @@
-// Names a test that hangs, and ends its process. The scripts of package.json load this module into
-// each test file, because the `--test-timeout` of Node.js 20 applies to a file and names no test.
+// Names a test or a file that hangs, and ends its process, which `--test-timeout` leaves running.
+// The scripts of package.json load this module into each test file.
 import fs from "node:fs";
 import { afterEach, beforeEach } from "node:test";
 
 const MINUTE = 60_000;
 
+const isLong = (file) => /[\\/]test[\\/]long[\\/]/.test(file);
+
 function timeoutFor(file) {
-  if (/[\\/]test[\\/]long[\\/]/.test(file)) return 30 * MINUTE;
+  if (isLong(file)) return 30 * MINUTE;
   // This single test waits for all scenarios. Their runner has its own timeout, which names one.
   if (file.endsWith("conformance.test.mjs")) return 9 * MINUTE;
   return 4 * MINUTE;
 }
 
-const timeout = timeoutFor(process.argv[1] ?? "");
+const file = process.argv[1] ?? "";
+const timeout = timeoutFor(file);
 const timers = new Map();
 
-function reportHang(name) {
-  fs.writeSync(process.stderr.fd, `the test "${name}" did not finish within ${timeout} ms\n`);
+function reportHang(subject, limit) {
+  fs.writeSync(process.stderr.fd, `${subject} did not finish within ${limit} ms\n`);
   process.exit(1);
 }
 
+// A file can also hang outside of its tests: in its setup, or on a handle that stays open.
+const fileTimeout = (isLong(file) ? 60 : 10) * MINUTE;
+setTimeout(reportHang, fileTimeout, `the file ${file}`, fileTimeout).unref();
+
 beforeEach((test) => {
-  timers.set(test, setTimeout(reportHang, timeout, test.name).unref());
+  timers.set(test, setTimeout(reportHang, timeout, `the test "${test.name}"`, timeout).unref());
 });
 
 afterEach((test) => {

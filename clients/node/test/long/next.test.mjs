@@ -72,12 +72,12 @@ for (const [version, bundler] of [
   });
 
   test(`Next.js ${version} with ${bundler} takes the binary along from a pnpm monorepo`, async () => {
-    const pnpm = join(await install("pnpm@9"), "node_modules/.bin/pnpm");
+    const pnpm = join(await install("pnpm@12"), "node_modules/.bin/pnpm");
     const [root, app] = [newFolder(), "apps/web"];
     const [client, binary] = tarballs;
     const overrides = { [`leasehold-lock-${process.platform}-${process.arch}`]: `file:${binary}` };
-    write(join(root, "package.json"), JSON.stringify({ pnpm: { overrides } }));
-    write(join(root, "pnpm-workspace.yaml"), `packages: [${app}]`);
+    write(join(root, "package.json"), "{}");
+    write(join(root, "pnpm-workspace.yaml"), JSON.stringify({ packages: [app], overrides }));
     write(join(root, app, "package.json"), "{}");
     const add = ["add", "--ignore-scripts", `next@${version}`, ...REACT, client];
     await run(pnpm, add, { cwd: join(root, app) });

@@ -40,7 +40,7 @@ for (const { name, version, scope, binary, args } of [
   { name: "bun", version: "1.5.0", scope: "@oven", binary: "bin/bun", args: [] },
   {
     name: "deno",
-    version: "2.9.6",
+    version: "2.9.10",
     scope: "@deno",
     binary: "deno",
     args: ["run", "--allow-all", "--v8-flags=--expose-gc"],
@@ -125,7 +125,7 @@ test("Jest: fake timers hang no call, and all files share one agent", async () =
 });
 
 test("Vitest: fake timers hang no call", async () => {
-  const cwd = await install("vitest@4", ...tarballs);
+  const cwd = await install("vitest@5", ...tarballs);
   for (const [n, scenario] of scenarios("vi.useFakeTimers()", "await import").entries()) {
     const source = `import { test, vi } from "vitest"; test("locks", async () => { ${scenario} }, 60_000);`;
     write(cwd, `${n}.test.mjs`, source);
