@@ -17,6 +17,9 @@ jobs:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v7
+        with:
+          python-version: "3.15"
       - run: docs/build.py
       - uses: actions/upload-pages-artifact@v5
         with:

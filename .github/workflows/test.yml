@@ -52,7 +52,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v7
         with:
-          python-version: "3.12"
+          python-version: "3.15"
       - uses: Swatinem/rust-cache@v2
       - name: Run the unit tests
         run: cargo test --locked -p leasehold-core -p leasehold -p leasehold-cli --lib --bins --test windows

@@ -21,7 +21,7 @@ const MIN_GLIBC_MINOR: u32 = 17;
 /// Returns the `bin` directory of the client's test and lint tools, and installs them if needed.
 ///
 /// # Errors
-/// Fails unless `python3` is 3.11 or newer and has `venv`.
+/// Fails unless `python3` is 3.15 or newer and has `venv`.
 pub fn dev_tools(root: &Path) -> io::Result<PathBuf> {
     install(root, DEV_TOOLS_DIR, &dev_requirements(root)?)
 }

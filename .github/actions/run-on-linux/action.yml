@@ -17,16 +17,16 @@ runs:
   steps:
     - uses: actions/setup-node@v7
       with:
-        node-version: 20
+        node-version: 26
         cache: npm
         cache-dependency-path: clients/node/**/package-lock.json
-    - name: Install Java. The last version is the default, and the other has virtual threads
-      uses: actions/setup-java@v6
+    - uses: actions/setup-python@v7
+      with:
+        python-version: "3.15"
+    - uses: actions/setup-java@v6
       with:
         distribution: temurin
-        java-version: |
-          25
-          17
+        java-version: 25
         cache: maven
     - uses: actions/setup-go@v7
       with:

@@ -43,8 +43,8 @@ impl ClaimId {
         // Each lock encodes its id twice, and a format string would take several times as long.
         let mut digits = [0; 32];
         let bytes = ((u128::from(self.client) << 64) | u128::from(self.serial)).to_be_bytes();
-        for (byte, pair) in bytes.into_iter().zip(digits.chunks_exact_mut(2)) {
-            pair.copy_from_slice(&HEX_PAIRS[usize::from(byte)]);
+        for (byte, pair) in bytes.into_iter().zip(digits.as_chunks_mut().0) {
+            *pair = HEX_PAIRS[usize::from(byte)];
         }
         digits
     }

@@ -49,7 +49,6 @@ pub enum Tool {
     Python,
     PythonPackages,
     Maven,
-    Jdk21,
     Gradle,
     Node,
     Go,

@@ -60,10 +60,9 @@ fn ip_address(extra: &[Reply]) -> Option<&str> {
         return None;
     };
 
-    let ip = pairs
-        .chunks_exact(2)
-        .find(|pair| as_str(&pair[0]) == Some("ip"))?;
-    as_str(&ip[1])
+    let (pairs, _) = pairs.as_chunks();
+    let [_, ip] = pairs.iter().find(|[key, _]| as_str(key) == Some("ip"))?;
+    as_str(ip)
 }
 
 fn as_str(reply: &Reply) -> Option<&str> {

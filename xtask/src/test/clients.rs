@@ -48,7 +48,7 @@ pub const CLIENTS: [Client; 3] = [
         name: "java",
         toolchain: Tool::Maven,
         steps: &[maven_test!(""), java_conformance!(" --quick")],
-        optional_tools: &[Tool::Jdk21, Tool::UserNamespaces],
+        optional_tools: &[Tool::UserNamespaces],
     },
     Client {
         name: "node",
@@ -80,7 +80,7 @@ pub const LONG_CLIENTS: [Client; 4] = [
             ),
             java_conformance!(""),
         ],
-        optional_tools: &[Tool::Jdk21, Tool::UserNamespaces],
+        optional_tools: &[Tool::UserNamespaces],
     },
     Client {
         name: "java/projects",
@@ -88,7 +88,7 @@ pub const LONG_CLIENTS: [Client; 4] = [
         steps: &[maven_test!(
             " -Plong -Dtest=ProjectsTest,FatJarTest -Dsurefire.failIfNoSpecifiedTests=false"
         )],
-        optional_tools: &[Tool::Jdk21, Tool::Gradle],
+        optional_tools: &[Tool::Gradle],
     },
     Client {
         name: "node/long",

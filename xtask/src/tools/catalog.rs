@@ -72,23 +72,16 @@ pub struct GoProgram {
 }
 
 /// uWSGI has no wheel, so pip needs Python's headers to compile it.
-const PYTHON_PROBE: &str = "python3 -c 'import ensurepip, os, pip, sys, sysconfig, tomllib
-sys.exit(not os.path.exists(sysconfig.get_path(\"include\") + \"/Python.h\"))'";
+const PYTHON_PROBE: &str = "python3 -c 'import ensurepip, os, pip, sys, sysconfig
+has_headers = os.path.exists(sysconfig.get_path(\"include\") + \"/Python.h\")
+sys.exit(sys.version_info < (3, 15) or not has_headers)'";
 
-const NODE_PROBE: &str = "command -v npm && node -e '
-const [major, minor] = process.versions.node.split(\".\").map(Number);
-process.exit(major > 20 || (major === 20 && minor >= 19) ? 0 : 1)'";
+const NODE_PROBE: &str = r"command -v npm && node --version | grep -E '^v(2[6-9]|[3-9][0-9])\.'";
 
 /// Go 1.21 and newer download the toolchain that a module names.
 const GO_PROBE: &str = r"go version | grep -E 'go1\.(2[1-9]|[3-9][0-9])'";
 
-const MAVEN_PROBE: &str = "command -v mvn && javac --version | grep -E ' (1[7-9]|[2-9][0-9])'";
-
-/// Looks where the Java tests look: in the variables `JAVA_HOME*`, and beside the default JDK.
-const JDK_21_PROBE: &str = r#"default=${JAVA_HOME:-$(readlink -f "$(command -v javac)")/../..}
-for home in $(env | sed -n 's/^JAVA_HOME[^=]*=//p') "$(realpath -m "$default/..")"/*; do
-    grep -E '^JAVA_VERSION="(2[1-9]|[3-9][0-9])' "$home/release" && exit
-done"#;
+const MAVEN_PROBE: &str = "command -v mvn && javac --version | grep -E ' (2[5-9]|[3-9][0-9])'";
 
 const USER_NAMESPACES_PROBE: &str = "unshare --map-root-user --pid --fork --mount-proc true";
 
@@ -317,31 +310,22 @@ pub fn recipe(tool: Tool) -> Recipe {
             "command -v micromamba",
             "install micromamba, which downloads the servers that Debian lacks",
         ),
-        Tool::Python => apt(
-            "Python 3.11",
+        Tool::Python => manual(
+            "Python",
             PYTHON_PROBE,
-            &["python3-dev", "python3-pip", "python3-venv"],
+            "install Python 3.15 or newer, with pip, venv and its headers",
         ),
         Tool::PythonPackages => {
             download("Python packages", Package::PythonTools, 70).requiring(&[Tool::Python])
         }
-        Tool::Maven => apt(
-            "JDK 17 and Maven",
-            MAVEN_PROBE,
-            &["default-jdk-headless", "maven"],
-        ),
-        Tool::Jdk21 => manual(
-            "JDK 21",
-            JDK_21_PROBE,
-            "install a JDK 21 or newer, and name it in JAVA_HOME_21",
-        ),
+        Tool::Maven => manual("Java", MAVEN_PROBE, "install JDK 25 and Maven 3.10"),
         Tool::Gradle => conda("Gradle", GRADLE, 135).requiring(&[Tool::Maven]),
         Tool::Node => manual(
             "Node.js",
             NODE_PROBE,
-            "install Node.js 20.19 or newer, with npm",
+            "install Node.js 26 or newer, with npm",
         ),
-        Tool::Go => manual("Go", GO_PROBE, "install Go 1.26"),
+        Tool::Go => manual("Go", GO_PROBE, "install Go 1.27"),
         Tool::Prometheus => conda("Prometheus", PROMETHEUS, 35),
         Tool::Jaeger => conda("Jaeger", JAEGER, 25),
     }

@@ -139,12 +139,12 @@ mod tests {
 
     #[test]
     fn downloads_follow_the_packages_that_they_need() {
-        let missing = BTreeSet::from([Tool::Redis, Tool::Python, Tool::PythonPackages, Tool::Go]);
+        let missing = BTreeSet::from([Tool::Redis, Tool::Redis6, Tool::Go]);
 
         let plan = Plan::new(&missing, |_| true);
 
-        assert_eq!(plan.from_apt, [Tool::Redis, Tool::Python].into());
-        assert_eq!(plan.downloads, [Tool::PythonPackages].into());
+        assert_eq!(plan.from_apt, [Tool::Redis].into());
+        assert_eq!(plan.downloads, [Tool::Redis6].into());
     }
 
     #[test]

@@ -245,7 +245,7 @@ mod tests {
         let lines = toolbox.remedy("cargo xtask test");
 
         assert_eq!(lines.len(), 2, "{lines:?}");
-        assert_eq!(lines[0], "For Go, install Go 1.26.");
+        assert_eq!(lines[0], "For Go, install Go 1.27.");
         assert!(
             lines[1].contains("redis-server etcd-server etcd-client"),
             "{lines:?}"

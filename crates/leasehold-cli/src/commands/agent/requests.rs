@@ -376,7 +376,7 @@ struct RequestHead<'a> {
     id: Option<u64>,
     verb: Option<JsonStr<'a>>,
     /// The names of the other fields.
-    fields: SmallVec<[JsonStr<'a>; 8]>,
+    fields: SmallVec<JsonStr<'a>, 8>,
 }
 
 impl<'a> RequestHead<'a> {

@@ -49,7 +49,7 @@ impl TimerBudget {
         let allowed = 16 + now.since(self.started).as_secs() / 10;
         let increment = |spent| (spent < allowed).then_some(spent + 1);
         self.spent
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, increment)
             .is_ok()
     }
 }

@@ -3,7 +3,6 @@
 use super::{Pem, Renewable, X509, parse_certs};
 use crate::error::Error;
 use rustls::client::ResolvesClientCert;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -49,7 +48,7 @@ pub(crate) fn certify(
         ))
         .caused_by(error)
     };
-    let key = default_provider()
+    let key = super::crypto_provider()
         .key_provider
         .load_private_key(key)
         .map_err(mismatch)?;

@@ -14,7 +14,7 @@ use crate::error::{Error, ErrorCause};
 use crate::net::{Verify, dial};
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::ring::default_provider;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
@@ -75,7 +75,7 @@ pub(crate) fn client_config_from_pem(
     verifier: Verifier,
     identity: Option<[Pem; 2]>,
 ) -> Result<Arc<ClientConfig>, Error> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(crypto_provider()));
     let builder = builder
         .with_safe_default_protocol_versions()
         .map_err(|error| {
@@ -99,6 +99,13 @@ pub(crate) fn client_config_from_pem(
         config.resumption = Resumption::disabled();
     }
     Ok(Arc::new(config))
+}
+
+/// rustls deprecates `ring`, which has no post-quantum key exchange. Its alternative, AWS-LC, would
+/// add a large C library to every build.
+#[allow(deprecated)]
+fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }
 
 /// Verifies servers against `roots`, and against `name` instead of their host if there is one.

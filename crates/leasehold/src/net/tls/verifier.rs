@@ -9,7 +9,6 @@ use crate::error::Error;
 use crate::net::Verify;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::ring::default_provider;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -34,7 +33,7 @@ pub(super) struct CertificateVerifier {
 
 impl CertificateVerifier {
     pub(super) fn new(authorities: RootCertStore, verify: Verify) -> CertificateVerifier {
-        let algorithms = default_provider().signature_verification_algorithms;
+        let algorithms = super::crypto_provider().signature_verification_algorithms;
         CertificateVerifier {
             trusted: Vec::new(),
             own_authorities: RootCertStore::empty(),

@@ -25,7 +25,7 @@ pub(super) struct RequestQueue {
     /// Those that its task has not taken yet, in submission order.
     pub(super) waiting: Vec<Request>,
     /// The claims of those that its task is executing.
-    pub(super) executing: SmallVec<[ClaimId; 1]>,
+    pub(super) executing: SmallVec<ClaimId, 1>,
 }
 
 impl RequestQueue {

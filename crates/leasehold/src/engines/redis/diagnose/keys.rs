@@ -157,7 +157,7 @@ async fn check_batch(server: &Server, scan: &mut KeyScan, keys: &[Reply]) -> Res
     });
     let replies = server.request_all(requests.collect()).await?;
 
-    for (key, replies) in locks.iter().zip(replies.chunks_exact(3)) {
+    for (key, replies) in locks.iter().zip(replies.as_chunks::<3>().0) {
         if replies
             .iter()
             .any(|reply| Denial::from_reply(reply).is_some())

@@ -424,8 +424,9 @@ fn parse_info(reply: &Reply) -> HashMap<String, String> {
 }
 
 fn to_map(reply: &Reply) -> HashMap<String, String> {
-    let pair = |pair: &[Reply]| Some((as_text(&pair[0])?, as_text(&pair[1])?));
-    as_list(reply).chunks_exact(2).filter_map(pair).collect()
+    let pair = |[key, value]: &[Reply; 2]| Some((as_text(key)?, as_text(value)?));
+    let (pairs, _) = as_list(reply).as_chunks();
+    pairs.iter().filter_map(pair).collect()
 }
 
 pub(super) fn cmd<S: AsRef<[u8]>>(args: impl IntoIterator<Item = S>) -> Cmd {

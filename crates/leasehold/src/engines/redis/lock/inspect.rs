@@ -278,9 +278,10 @@ async fn read_without_script(
     let now_us = time.map_or_else(local_time, |(seconds, micros)| seconds * 1_000_000 + micros);
 
     // The second field of a queue entry is its expiry. Expired waiters are left out.
+    let (entries, _) = entries.as_chunks();
     let waiters = queue.iter().take(MAX_WAITERS).filter_map(|claim| {
-        let entry = entries.chunks_exact(2).find(|pair| pair[0] == *claim)?;
-        let left_us = int_at(&entry[1], 1)? - now_us;
+        let [_, entry] = entries.iter().find(|[id, _]| id == claim)?;
+        let left_us = int_at(entry, 1)? - now_us;
         (left_us > 0).then(|| [claim.clone(), Reply::Int(left_us)])
     });
 
@@ -374,9 +375,8 @@ pub(crate) async fn read_all_registries(
         let Reply::List(items) = reply else {
             return (client, Registry::default());
         };
-        let fields = items
-            .chunks_exact(2)
-            .map(|pair| (pair[0].clone(), pair[1].clone()));
+        let (pairs, _) = items.as_chunks::<2>();
+        let fields = pairs.iter().cloned().map(<(Reply, Reply)>::from);
         (client, parse_registry(client, fields))
     });
 

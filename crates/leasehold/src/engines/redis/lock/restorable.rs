@@ -55,7 +55,7 @@ pub(super) struct RestorableClaim {
     ttl: Duration,
     lock_delay: Duration,
     /// The requests that have no reply yet.
-    pending: SmallVec<[Pending; 1]>,
+    pending: SmallVec<Pending, 1>,
     /// The number of its latest claim request.
     latest_claim: ReqNo,
     /// Claim requests up to this number were sent before the latest pause.
