@@ -8,9 +8,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import NamedTuple, TypeVar
-
-T = TypeVar("T")
+from typing import NamedTuple
 
 SUBNET = "10.77.0."
 OBSERVER = "observer"
@@ -43,7 +41,7 @@ def sh(*command: object, stdin: str = "", timeout: float = 60) -> str:
     return done.stdout.strip()
 
 
-def wait_for(what: str, condition: Callable[[], T], timeout: float = 120) -> T:
+def wait_for[T](what: str, condition: Callable[[], T], timeout: float = 120) -> T:
     """Poll until the condition returns a true value. An exception counts as false."""
     deadline = now() + timeout
     cause: Exception | None = None

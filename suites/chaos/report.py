@@ -72,5 +72,7 @@ def table(verdicts: list[Verdict]) -> str:
     rows = [["Topology", *COLUMNS], [":---", *["---:"] * len(COLUMNS)]]
     rows += [[verdict.folder.name, *verdict.figures()] for verdict in verdicts]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    lines = [[row[0].ljust(widths[0]), *map(str.rjust, row[1:], widths[1:])] for row in rows]
+    lines = [
+        [row[0].ljust(widths[0]), *map(str.rjust, row[1:], widths[1:], strict=True)] for row in rows
+    ]
     return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)

@@ -330,7 +330,11 @@ def abandoned_sessions(stage: Stage) -> None:
         time.sleep(9)
         stage.network.heal()
         served = list(grants)
-        wait_for("new grants", lambda: all(map(int.__gt__, grants, served)), 30)  # noqa: B023
+        wait_for(
+            "new grants",
+            lambda: all(map(int.__gt__, grants, served, strict=True)),  # noqa: B023
+            30,
+        )
     # Each client may have opened one more connection that it still uses.
     print(f"{before} connections before the partitions, and {connections()} after")
     wait_for("the server to drop them", lambda: connections() <= before + len(grants), 75)

@@ -51,7 +51,7 @@ class Channel:
                     answer.set_result(message)
         except OSError:
             pass
-        except (ValueError, TypeError, KeyError):
+        except ValueError, TypeError, KeyError:
             why = f"unexpected output: {line[:200]!r}"
         self._end = {"result": "error", "message": why}
         for answer in self._asked.values():

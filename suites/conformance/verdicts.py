@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 LIMIT = 30.0
 """Seconds to wait for something that normally takes milliseconds."""
@@ -21,7 +21,6 @@ MARK = "LEASEHOLD_CONFORMANCE_RUN"
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 OnConnection = Callable[[asyncio.StreamReader, asyncio.StreamWriter], None]
 Message = dict[str, Any]
-T = TypeVar("T")
 
 
 class Failed(Exception):
@@ -38,7 +37,7 @@ def expect(condition: object, otherwise: str) -> None:
         raise Failed(otherwise)
 
 
-async def within(future: asyncio.Future[T], otherwise: str, limit: float = LIMIT) -> T:
+async def within[T](future: asyncio.Future[T], otherwise: str, limit: float = LIMIT) -> T:
     """Return the result of `future`, or fail the scenario after `limit` seconds."""
     await asyncio.wait([future], timeout=limit)
     expect(future.done(), f"{otherwise} within {limit:.0f} s")

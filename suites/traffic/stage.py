@@ -2,6 +2,7 @@
 
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack
+from multiprocessing import get_context
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from time import monotonic
@@ -26,7 +27,8 @@ class Stage:
         self._stack = stack
         self._programs = programs
         self._seed = seed
-        self._pool = stack.enter_context(ProcessPoolExecutor(len(programs)))
+        # A process that had to import its modules first could miss the start of its workload.
+        self._pool = stack.enter_context(ProcessPoolExecutor(len(programs), get_context("fork")))
         self._urls: dict[tuple[str, str], str] = {}
 
     def play(self, workload: Workload) -> Round:

@@ -174,23 +174,19 @@ class Windows:
 
 
 def install(folder: Path, *packages: str) -> Path:
-    """Return a folder with conda-forge's packages for Windows. Download them at the first use."""
-    if not (done := folder / "installed").exists():
+    """Return a folder with conda-forge's packages for Windows. Download them unless it has them."""
+    stamp, wanted = folder / "installed", " ".join(packages)
+    if not stamp.exists() or stamp.read_text() != wanted:
         shutil.rmtree(folder, ignore_errors=True)
         create = ["micromamba", "create", "--yes", "--quiet", "--platform", "win-64"]
         subprocess.run([*create, "-p", str(folder), "-c", "conda-forge", *packages], check=True)
-        done.touch()
+        stamp.write_text(wanted)
     return folder
 
 
 def install_python(cache: Path) -> Path:
     """Return Python for Windows, with pip."""
-    folder = install(cache / "python", "python=3.12", "pip")
-    if (folder / "lib").exists():
-        # micromamba puts pip where this system has it, and Wine confuses `lib` with `Lib`.
-        misplaced = (folder / "lib").rename(folder / "misplaced")
-        (misplaced / "python3.12/site-packages/pip").rename(folder / "Lib/site-packages/pip")
-    return folder / "python.exe"
+    return install(cache / "python", "python=3.15", "pip") / "python.exe"
 
 
 @contextmanager

@@ -17,7 +17,7 @@ locks = leasehold_lock.connect()  # connects with the first lock, in each worker
 
 
 @app.task(bind=True, max_retries=None)
-def synchronise(task: "Task[..., int]", account: int) -> int:
+def synchronise(task: Task[..., int], account: int) -> int:
     """Synchronise an account. While another worker does that, try again later."""
     with locks.lock(f"account:{account}:synchronise").try_acquire() as held:
         if held is None:

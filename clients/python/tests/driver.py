@@ -163,7 +163,7 @@ class Threads(Driver):
         super().__init__()
         self.interrupted = threading.Event()
         self.holds: dict[int, Held] = {}
-        self.blocks: dict[int, Generator[Held, None, None]] = {}
+        self.blocks: dict[int, Generator[Held]] = {}
 
     def serve(self) -> None:
         """Perform cancellable commands in the main thread, the only one that signals interrupt."""
@@ -197,7 +197,7 @@ class Threads(Driver):
         say(id=command["id"], **answer)
 
     def acquire(self, command: Message) -> Message:
-        def block() -> Generator[Held, None, None]:
+        def block() -> Generator[Held]:
             with self.lock(command) as held:
                 yield held
 

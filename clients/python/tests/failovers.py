@@ -71,9 +71,9 @@ def sentinel_server(folder: Path, primary: int) -> Iterator[Sentinel]:
     with subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL) as process:
         try:
             wait_until(lambda: socket.create_connection(("127.0.0.1", port)).close())
-            sentinel = Sentinel(port)
-            with sentinel.admin:
-                sentinel.switch(primary)
-                yield sentinel
+            node = Sentinel(port)
+            with node.admin:
+                node.switch(primary)
+                yield node
         finally:
             process.kill()

@@ -101,12 +101,12 @@ def test_a_client_of_fakeredis_gets_the_lock_of_redis_py(url: str, name: str) ->
 
 def test_an_async_client_names_the_store() -> None:
     clients: Any = redis.asyncio
-    sentinel = clients.Sentinel([("h", 1)])
+    manager = clients.Sentinel([("h", 1)])
     urls = {
         "rediss://h:6379/0?prefix=": clients.Redis(host="h", ssl=True),
         "redis+unix:///r.sock?db=0&prefix=": clients.Redis(unix_socket_path="/r.sock"),
         "rediss+cluster://h:1/?prefix=&replicas=0": clients.RedisCluster("h", 1, ssl=True),
-        "redis+sentinel://h:1/main/0?prefix=&replicas=0": sentinel.master_for("main"),
+        "redis+sentinel://h:1/main/0?prefix=&replicas=0": manager.master_for("main"),
     }
 
     assert list(map(url_of, urls.values())) == list(urls)

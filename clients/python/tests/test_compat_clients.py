@@ -168,7 +168,7 @@ def test_clients_that_only_forward_keep_their_fence(app: Application, server: Se
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 def test_opentelemetry_keeps_the_fence(app: Application) -> None:
-    instrumentor: Any = RedisInstrumentor()  # type: ignore[no-untyped-call]
+    instrumentor: Any = RedisInstrumentor()
     instrumentor.instrument()
 
     try:

@@ -39,7 +39,7 @@ def client(url: str) -> Iterator[Client]:
 
 
 def test_a_lock_works_where_no_thread_can_be_started(start: Start, name: str) -> None:
-    """As in an `atexit` handler of Python 3.12."""
+    """As in a `__del__` while Python shuts down."""
     child = start(f"""
         import _thread, redis
         from leasehold_lock.compat.redis import Lock
@@ -418,12 +418,12 @@ def test_the_client_of_redis_py_names_the_store() -> None:
     files = url(host="h", ssl=True, ssl_certfile="/c.pem", ssl_keyfile="/k.pem")
     assert files == "rediss://h:6379/0?prefix=&cert=/c.pem&key=/k.pem"
     assert url(unix_socket_path="/run/r.sock") == "redis+unix:///run/r.sock?db=0&prefix="
-    sentinel = redis.Sentinel([("a", 1), ("b", 2)]).master_for("main", db=3)
-    assert url_of(sentinel) == "redis+sentinel://a:1,b:2/main/3?prefix=&replicas=0"
+    primary = redis.Sentinel([("a", 1), ("b", 2)]).master_for("main", db=3)
+    assert url_of(primary) == "redis+sentinel://a:1,b:2/main/3?prefix=&replicas=0"
     login = {"username": "u", "password": "a/b"}
-    sentinel = redis.Sentinel([("::1", 1)], sentinel_kwargs=login).master_for("main")
+    primary = redis.Sentinel([("::1", 1)], sentinel_kwargs=login).master_for("main")
     names = "sentinel_user=u&sentinel_password=a%2Fb"
-    assert url_of(sentinel) == f"redis+sentinel://[::1]:1/main/0?prefix=&replicas=0&{names}"
+    assert url_of(primary) == f"redis+sentinel://[::1]:1/main/0?prefix=&replicas=0&{names}"
 
 
 DIFFERENT = {

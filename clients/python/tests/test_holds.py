@@ -144,7 +144,7 @@ def test_garbage_collection_releases_nothing(start: Start, name: str) -> None:
 def test_a_collected_generator_cleans_up_under_its_lock(locks: Locks, name: str) -> None:
     left = []
 
-    def rows(_cycle: list[object]) -> Generator[None, None, None]:
+    def rows(_cycle: list[object]) -> Generator[None]:
         with locks.lock(name) as held:
             try:
                 yield
@@ -162,7 +162,7 @@ def test_a_collected_generator_cleans_up_under_its_lock(locks: Locks, name: str)
 
 
 def in_generator(lock: leasehold_lock.Lock) -> tuple[Held, Callable[[], object]]:
-    def block() -> Generator[Held, None, None]:
+    def block() -> Generator[Held]:
         with lock as held:
             yield held
 

@@ -13,7 +13,8 @@ _BEFORE_RESULT = frozenset(
         "EXTENDED_ARG",
         # These await the result of `__aenter__`.
         "GET_AWAITABLE",
-        "LOAD_CONST",
+        "PUSH_NULL",
+        "LOAD_COMMON_CONSTANT",
         "SEND",
         "YIELD_VALUE",
         "RESUME",
@@ -30,12 +31,8 @@ def is_with_without_as(frame: FrameType) -> bool:
     code = frame.f_code.co_code
     position = frame.f_lasti
 
-    # Since Python 3.14, the statement loads the method, and calls it like any other.
-    is_with = (
-        opname[code[position]] in ("BEFORE_WITH", "BEFORE_ASYNC_WITH")
-        or opname[code[position - _INSTRUCTION_SIZE]] == "LOAD_SPECIAL"
-    )
-    if not is_with:
+    # Only a `with` statement loads the method by this instruction. The next one calls it.
+    if opname[code[position - _INSTRUCTION_SIZE]] != "LOAD_SPECIAL":
         return False
 
     position += _INSTRUCTION_SIZE

@@ -183,7 +183,7 @@ class Connection:
 
             try:
                 # `extend(map(...))` sends and records the count before a signal handler can run.
-                written.extend(map(self.socket.send, (outbox,), _SEND_FLAGS))
+                written.extend(map(self.socket.send, (outbox,), _SEND_FLAGS, strict=True))
             except BlockingIOError:
                 self._was_full = True
                 self._flush_later()
@@ -277,7 +277,7 @@ class Connection:
         for line in lines:
             try:
                 message = _scan(line.decode(), 0)[0]
-            except (StopIteration, json.JSONDecodeError):
+            except StopIteration, json.JSONDecodeError:
                 self._end(NoAgent(f"the agent sent no JSON: {line[:100]!r}"))
                 return
 

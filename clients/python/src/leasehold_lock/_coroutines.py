@@ -2,23 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
-import inspect
-import sys
 from collections.abc import Callable, Coroutine, Generator
 from functools import cached_property
-from typing import Any, TypeVar
-
-Function = TypeVar("Function", bound=Callable[..., Coroutine[Any, Any, Any]])
-
-
-def mark_as_async(function: Function) -> Function:
-    """Make mocks and frameworks treat a function that returns a coroutine like an `async def`."""
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(function)
-    else:
-        vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
-    return function
+from typing import Any
 
 
 class OptionalCoroutine(Coroutine[Any, Any, None]):
@@ -40,5 +26,5 @@ class OptionalCoroutine(Coroutine[Any, Any, None]):
     def close(self) -> None:
         self._inner.close()
 
-    def __await__(self) -> Generator[Any, Any, None]:
+    def __await__(self) -> Generator[Any, Any]:
         return self._inner.__await__()

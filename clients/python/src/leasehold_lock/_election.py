@@ -45,7 +45,7 @@ class Election:
         pool = self._scope.pool
         return _leader(await run_async(flows.inspect(pool, pool.for_task, self.name)))
 
-    def watch(self) -> Generator[ClaimInfo | None, None, None]:
+    def watch(self) -> Generator[ClaimInfo | None]:
         """Yield the present leader, and each that follows. `None` stands for none."""
         watch = flows.Watch(self._scope.pool.open, self.name)
         try:
@@ -54,7 +54,7 @@ class Election:
         finally:
             watch.close(with_connection=True)
 
-    async def watch_async(self) -> AsyncGenerator[ClaimInfo | None, None]:
+    async def watch_async(self) -> AsyncGenerator[ClaimInfo | None]:
         """Do what `watch` does, for `async for`."""
         watch = flows.Watch(self._scope.pool.for_task, self.name)
         try:

@@ -7,6 +7,7 @@ that yields what it waits for. `run` waits by blocking, and `run_async` by await
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
@@ -16,7 +17,7 @@ from typing import Any, ParamSpec, TypeVar, overload
 from . import _handover as handover
 from . import _protocol as protocol
 from ._connection import Call
-from ._coroutines import OptionalCoroutine, mark_as_async
+from ._coroutines import OptionalCoroutine
 from ._drivers import Database, Execute
 from ._errors import InvalidRequest, LockError, Lost
 from ._fence import Fence
@@ -232,7 +233,7 @@ class Held(BaseHeld):
 class AsyncHeld(BaseHeld):
     """A lock that asyncio code holds."""
 
-    @mark_as_async
+    @inspect.markcoroutinefunction  # so that mocks and frameworks treat it like an `async def`
     def check(self, min_left: Duration = 0.0) -> Coroutine[Any, Any, None]:
         """Ask the agent. Raise `Lost` unless the lock is held for `min_left` more.
 

@@ -215,7 +215,7 @@ class Report:
         is_in_loop = asyncio._get_running_loop() is not None
         return is_in_loop and any(each._may_block(self._attempt) for each in self._listeners)
 
-    def flush(self) -> Generator[Future[None], None, None]:
+    def flush(self) -> Generator[Future[None]]:
         """Wait until the listeners have seen all events so far.
 
         This yields the future to wait for, so that blocking and asyncio callers can share it.

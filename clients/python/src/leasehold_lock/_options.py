@@ -7,15 +7,15 @@ from collections.abc import Callable
 from datetime import timedelta
 from decimal import Decimal
 from numbers import Real
-from typing import TypeAlias, TypedDict
+from typing import TypedDict
 
 from ._errors import InvalidRequest, Lost
 from ._protocol import Message
 
-Duration: TypeAlias = float | timedelta
+Duration = float | timedelta
 """A number of seconds, or a `timedelta`."""
 
-OnLost: TypeAlias = Callable[[Lost], object] | Callable[[], object]
+OnLost = Callable[[Lost], object] | Callable[[], object]
 """Is called once if a hold is lost, with the error if it takes an argument."""
 
 

@@ -21,8 +21,8 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
-from itertools import count, takewhile
-from types import AsyncGeneratorType, CoroutineType, FrameType, MethodType
+from itertools import count, pairwise, takewhile
+from types import AsyncGeneratorType, CoroutineType, FrameType, FunctionType, MethodType
 from typing import Any, cast
 
 from ._hold import Hold
@@ -33,8 +33,11 @@ Task = asyncio.Task[Any]
 _unentered: dict[FrameType, Section] = {}
 """The sections between the lookup of `__exit__` and the call of `__enter__`, by their frames."""
 
-_WITH_OPCODES = ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
-"""The instructions by which a `with` statement looks up its exit function."""
+_WITH_OPCODE = "LOAD_SPECIAL"
+"""The instruction by which a `with` statement looks up its exit function."""
+
+_LOOKUP_FUNCTIONS = ("_descriptor_get", "_lookup_special")
+"""The functions of the standard library through which an exit stack looks up an exit function."""
 
 _serial_numbers = count(1)
 
@@ -206,7 +209,7 @@ class Section:
         if (
             frame is not None
             and self._frame == (id(frame), frame.f_code)
-            and dis.opname[frame.f_code.co_code[self._instruction]] in _WITH_OPCODES
+            and dis.opname[frame.f_code.co_code[self._instruction]] == _WITH_OPCODE
         ):
             self.abort()
         self.disarm()
@@ -233,7 +236,7 @@ class Section:
 
         task = self._task() if self._task else None
         if task is None or task.done():
-            # A helper task has entered the lock, as with `gather` or `wait_for`.
+            # A helper task has entered the lock, as with `gather` or `create_task`.
             task = _task_that_exits(self._guard and self._guard())
             self._cancelled_before = task.cancelling() if task else 0
 
@@ -263,7 +266,12 @@ class PairedExit:
         else:
             function = partial(self._method, instance, section)
 
-        section._frame = frame = sys._getframe(1)
+        # Find the frame that will call `__enter__`.
+        frame = sys._getframe(1)
+        while frame.f_code.co_name in _LOOKUP_FUNCTIONS and frame.f_back:
+            frame = frame.f_back
+
+        section._frame = frame
         section._instruction = frame.f_lasti
         section._guard = weakref.ref(function, section._on_dropped)
         _unentered[frame] = section
@@ -284,9 +292,10 @@ def _task_that_exits(function: object) -> Task | None:
 
     candidates = []
     for task in asyncio.all_tasks():
-        for value in _values(task):
-            is_block = isinstance(value, MethodType) and value.__name__ == "__aexit__"
-            if is_block and _leads_to(value, function):
+        for previous, value in pairwise(_values(task)):
+            # An `async with` keeps its exit function unbound, followed by the context manager.
+            is_block = type(previous) is FunctionType and previous.__name__ == "__aexit__"
+            if is_block and _is_carrier(value) and _leads_to(value, function):
                 return task
             if isinstance(value, contextlib.AsyncExitStack) and _leads_to(value, function):
                 candidates.append(task)

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 
 from ._agent import Agent
 from ._connection import MAX_POLL_INTERVAL, Call, Connection
@@ -21,10 +21,8 @@ from ._os import system
 from ._protocol import Message, now
 from ._threads import Flow
 
-T = TypeVar("T")
 
-
-async def run_async(flow: Flow[T]) -> T:
+async def run_async[T](flow: Flow[T]) -> T:
     """Run a flow in this task."""
     try:
         while True:

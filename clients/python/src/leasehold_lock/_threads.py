@@ -13,20 +13,18 @@ import time
 from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 
 from ._agent import Agent
 from ._connection import MAX_POLL_INTERVAL, Call, Connection
 from ._os import system
 from ._protocol import Message, now
 
-T = TypeVar("T")
-
-Flow = Generator[Call | float | Future[None], None, T]
+type Flow[T] = Generator[Call | float | Future[None], None, T]
 """Logic that threads and tasks share. It yields a call or a future to await, or seconds."""
 
 
-def run(flow: Flow[T]) -> T:
+def run[T](flow: Flow[T]) -> T:
     """Run a flow in this thread."""
     try:
         while True:

@@ -91,7 +91,9 @@ class Socket:
         writes = self._writes
         try:
             if not writes:
-                writes.extend(map(_winapi.WriteFile, (self._handle,), (bytes(data),), (True,)))
+                writes.extend(
+                    map(_winapi.WriteFile, (self._handle,), (bytes(data),), (True,), strict=True)
+                )
             count, status = writes[0][0].GetOverlappedResult(False)
         except OSError as error:
             if not is_system_error(error):
@@ -116,7 +118,9 @@ class Socket:
         try:
             while len(self._arrived) < size:
                 if not reads:
-                    reads.extend(map(_winapi.ReadFile, (self._handle,), (size,), (True,)))
+                    reads.extend(
+                        map(_winapi.ReadFile, (self._handle,), (size,), (True,), strict=True)
+                    )
                 read = reads[0][0]
                 # A read that was cancelled with its thread is complete and empty.
                 if read.GetOverlappedResult(False)[1] == _ERROR_IO_INCOMPLETE:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Coroutine
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from .._connection import Call, Connection
 from .._held import release, release_async
@@ -19,8 +19,6 @@ from .._pool import Pool
 from .._tasks import run_async
 from .._threads import Flow, run
 from ._clients import encode
-
-T = TypeVar("T")
 
 Step = Call | float | Future[None]
 """What a flow waits for: a response, a number of seconds, or a future."""
@@ -39,7 +37,7 @@ class Transport(ABC):
         """Return a connection to the agent."""
 
     @abstractmethod
-    async def run(self, flow: Flow[T]) -> T:
+    async def run[T](self, flow: Flow[T]) -> T:
         """Run a flow, and return its result."""
 
     @abstractmethod
@@ -75,7 +73,7 @@ class BlockingTransport(Transport):
         # One connection for all: many programs never release their locks, and let them expire.
         return pool.shared()
 
-    async def run(self, flow: Flow[T]) -> T:
+    async def run[T](self, flow: Flow[T]) -> T:
         return run(flow)
 
     async def release(self, hold: Hold) -> None:
@@ -91,7 +89,7 @@ class AsyncTransport(Transport):
     def connect(self, pool: Pool) -> Connection:
         return pool.for_task()
 
-    async def run(self, flow: Flow[T]) -> T:
+    async def run[T](self, flow: Flow[T]) -> T:
         return await run_async(flow)
 
     async def release(self, hold: Hold) -> None:
@@ -101,7 +99,7 @@ class AsyncTransport(Transport):
         return await result
 
 
-def complete(operation: Coroutine[Any, Any, T]) -> T:
+def complete[T](operation: Coroutine[Any, Any, T]) -> T:
     """Run an operation on a `BlockingTransport`."""
     try:
         operation.send(None)

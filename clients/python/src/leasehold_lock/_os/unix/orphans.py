@@ -50,7 +50,7 @@ def _zombie_agents(parent: int) -> list[int]:
 def _read(path: str) -> bytes:
     try:
         return Path(path).read_bytes()
-    except (FileNotFoundError, PermissionError, ProcessLookupError):
+    except FileNotFoundError, PermissionError, ProcessLookupError:
         return b""
 
 
