@@ -359,7 +359,7 @@ func (c *connection) end(err error) {
 	c.mu.Unlock()
 
 	why := err.Error()
-	if kind := (*kindError)(nil); errors.As(err, &kind) {
+	if kind, ok := errors.AsType[*kindError](err); ok {
 		why = kind.text
 	}
 	for _, hold := range holds {

@@ -57,8 +57,7 @@ func ExampleHold_Context() {
 	go client.Revoke(ctx, "report") // as an operator would
 
 	<-hold.Context().Done()
-	var lost *leasehold.LostError
-	if errors.As(context.Cause(hold.Context()), &lost) {
+	if lost, ok := errors.AsType[*leasehold.LostError](context.Cause(hold.Context())); ok {
 		fmt.Println(lost.Name, lost.Reason)
 	}
 	// Output: report revoked

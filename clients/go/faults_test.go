@@ -363,8 +363,7 @@ func inParallel(t *testing.T, count int, work func(int) error) {
 	var group sync.WaitGroup
 	errs := make([]error, count)
 	for n := range count {
-		group.Add(1)
-		go func() { defer group.Done(); errs[n] = work(n) }()
+		group.Go(func() { errs[n] = work(n) })
 	}
 	group.Wait()
 	for _, err := range errs {

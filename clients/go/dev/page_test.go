@@ -211,7 +211,7 @@ func TestRedsyncAndLeaseholdExcludeEachOther(t *testing.T) {
 		return err
 	}))
 	ok(t, payWithLeasehold(ctx, client, func(context.Context) error {
-		if taken := new(*redsync.ErrTaken); !errors.As(old.TryLock(), taken) {
+		if _, taken := errors.AsType[*redsync.ErrTaken](old.TryLock()); !taken {
 			t.Error("redsync did not find the lock taken")
 		}
 		return nil

@@ -140,9 +140,7 @@ func TestConcurrentStartsLeaveOneCopyInTheCache(t *testing.T) {
 	var group sync.WaitGroup
 
 	for range 8 {
-		group.Add(1)
-		go func() {
-			defer group.Done()
+		group.Go(func() {
 			cmd, err := f.binary.fromCache()
 			if err == nil {
 				cmd.Args = append(cmd.Args, "--version")
@@ -151,7 +149,7 @@ func TestConcurrentStartsLeaveOneCopyInTheCache(t *testing.T) {
 			if err != nil {
 				t.Error(err)
 			}
-		}()
+		})
 	}
 	group.Wait()
 
