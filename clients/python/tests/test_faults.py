@@ -159,9 +159,13 @@ def test_os_wait_finds_no_agent(start: Start) -> None:
 
 def on_a_terminal(code: str) -> tuple[int, int]:
     """Run Python as the foreground job of a terminal. Return its process and the terminal."""
-    process, terminal = pty.fork()
-    if process == 0:
-        os.execv(sys.executable, [sys.executable, "-u", "-c", PRELUDE + code])
+    terminal, end = pty.openpty()
+    command = [sys.executable, "-u", "-c", "import os; os.login_tty(0)\n" + PRELUDE + code]
+
+    # `pty.fork` warns if an earlier test has left a thread.
+    as_input = (os.POSIX_SPAWN_DUP2, end, 0)
+    process = os.posix_spawn(sys.executable, command, os.environ, file_actions=[as_input])
+    os.close(end)
     return process, terminal
 
 
