@@ -75,9 +75,15 @@ for (const [version, bundler] of [
     const pnpm = join(await install("pnpm@12"), "node_modules/.bin/pnpm");
     const [root, app] = [newFolder(), "apps/web"];
     const [client, binary] = tarballs;
-    const overrides = { [`leasehold-lock-${process.platform}-${process.arch}`]: `file:${binary}` };
+    const binaryPackage = `leasehold-lock-${process.platform}-${process.arch}`;
+    const workspace = {
+      packages: [app],
+      overrides: { [binaryPackage]: `file:${binary}` },
+      // pnpm fails if the registry lacks an optional package, even one for another platform.
+      ignoredOptionalDependencies: ["leasehold-lock-*", `!${binaryPackage}`],
+    };
     write(join(root, "package.json"), "{}");
-    write(join(root, "pnpm-workspace.yaml"), JSON.stringify({ packages: [app], overrides }));
+    write(join(root, "pnpm-workspace.yaml"), JSON.stringify(workspace));
     write(join(root, app, "package.json"), "{}");
     const add = ["add", "--ignore-scripts", `next@${version}`, ...REACT, client];
     await run(pnpm, add, { cwd: join(root, app) });
