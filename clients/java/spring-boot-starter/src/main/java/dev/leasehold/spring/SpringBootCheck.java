@@ -11,6 +11,9 @@ import org.springframework.context.ConfigurableApplicationContext;
  */
 final class SpringBootCheck
     implements ApplicationContextInitializer<ConfigurableApplicationContext> {
+  /** Before Spring Boot 3.4.4, Spring cannot read the class files of Java 25. */
+  private static final String UNSUPPORTED_VERSIONS = "([12]|3\\.[0-3])\\..*|3\\.4\\.[0-3]\\b.*";
+
   @Override
   public void initialize(ConfigurableApplicationContext context) {
     verify(SpringBootVersion.getVersion());
@@ -18,9 +21,9 @@ final class SpringBootCheck
 
   /** Only old versions read their number from a manifest, which a repackaged jar may lack. */
   static void verify(@Nullable String version) {
-    if (version == null || version.matches("([12]|3\\.[01])\\..*")) {
+    if (version == null || version.matches(UNSUPPORTED_VERSIONS)) {
       throw new IllegalStateException(
-          "the Leasehold starter needs Spring Boot 3.2 or newer, but this is %s: upgrade to 3.5 or 4, or use dev.leasehold:leasehold without the starter"
+          "the Leasehold starter needs Spring Boot 3.4.4 or newer, but this is %s: upgrade to 3.5 or 4, or use dev.leasehold:leasehold without the starter"
               .formatted(version == null ? "an older one" : version));
     }
   }

@@ -213,14 +213,15 @@ class StartUpTest {
 
   @ParameterizedTest
   @NullSource
-  @ValueSource(strings = {"2.6.15", "2.7.18", "3.0.0", "3.1.12"})
+  @ValueSource(
+      strings = {"2.6.15", "2.7.18", "3.0.0", "3.1.12", "3.2.0", "3.3.13", "3.4.0-M1", "3.4.3"})
   void oldSpringBootStopsTheApplication(String version) {
     assertThatThrownBy(() -> SpringBootCheck.verify(version))
-        .hasMessageContaining("needs Spring Boot 3.2");
+        .hasMessageContaining("needs Spring Boot 3.4.4");
   }
 
   @ParameterizedTest
-  @ValueSource(strings = {"3.2.0", "3.5.7", "3.10.0", "4.0.0-M1", "10.1.0"})
+  @ValueSource(strings = {"3.4.4", "3.4.10", "3.5.7", "3.10.0", "4.0.0-M1", "10.1.0"})
   void newerSpringBootIsAccepted(String version) {
     assertThatCode(() -> SpringBootCheck.verify(version)).doesNotThrowAnyException();
   }
