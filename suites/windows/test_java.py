@@ -20,8 +20,8 @@ def driver(machine: Windows, tmp_path_factory: pytest.TempPathFactory) -> Driver
     build(source, "mvn", *options, "-pl", ",".join(modules), "-am", "package")
     jars = [next((source / each / "target").glob("leasehold-*[0-9].jar")) for each in modules]
     file = source / "core/src/test/java/dev/leasehold/Driver.java"
-    build(place, "javac", "--release", "17", "-cp", jars[0], "-d", "classes", file)
-    java = runtime("openjdk=17", "Library/lib/jvm/bin/java.exe")
+    build(place, "javac", "--release", "25", "-cp", jars[0], "-d", "classes", file)
+    java = runtime("openjdk=25", "Library/lib/jvm/bin/java.exe")
     path = ";".join(map(spell, [*jars, place / "classes"]))
     return java, "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", path, "dev.leasehold.Driver"
 

@@ -20,7 +20,6 @@
     <spring-integration.version>7.2.1</spring-integration.version>
     <micrometer.version>1.18.1</micrometer.version>
     <micrometer-tracing.version>1.8.1</micrometer-tracing.version>
-    <opentelemetry.version>1.68.0</opentelemetry.version>
     <reactor.version>3.9.1</reactor.version>
     <!-- The oldest supported versions, since Gradle would upgrade an application to newer ones. -->
     <required.spring-boot>${spring-boot-3.version}</required.spring-boot>
@@ -86,7 +85,7 @@
     <dependency>
       <groupId>com.fasterxml.jackson.core</groupId>
       <artifactId>jackson-annotations</artifactId>
-      <version>2.20</version>
+      <version>2.23</version>
       <scope>provided</scope>
     </dependency>
     <dependency>
@@ -107,6 +106,7 @@
       <version>${reactor.version}</version>
       <optional>true</optional>
     </dependency>
+    <!-- Only to compile, against the version that Spring Boot 3 manages. -->
     <dependency>
       <groupId>org.jetbrains.kotlinx</groupId>
       <artifactId>kotlinx-coroutines-core-jvm</artifactId>
@@ -166,7 +166,7 @@
     <dependency>
       <groupId>com.h2database</groupId>
       <artifactId>h2</artifactId>
-      <version>2.5.252</version>
+      <version>2.6.260</version>
       <scope>test</scope>
     </dependency>
     <dependency>
@@ -181,16 +181,17 @@
       <version>${micrometer.version}</version>
       <scope>test</scope>
     </dependency>
+    <!-- It precedes the bridge, so that it decides the version of the SDK. -->
+    <dependency>
+      <groupId>io.opentelemetry</groupId>
+      <artifactId>opentelemetry-sdk-testing</artifactId>
+      <version>1.69.1</version>
+      <scope>test</scope>
+    </dependency>
     <dependency>
       <groupId>io.micrometer</groupId>
       <artifactId>micrometer-tracing-bridge-otel</artifactId>
       <version>${micrometer-tracing.version}</version>
-      <scope>test</scope>
-    </dependency>
-    <dependency>
-      <groupId>io.opentelemetry</groupId>
-      <artifactId>opentelemetry-sdk-testing</artifactId>
-      <version>${opentelemetry.version}</version>
       <scope>test</scope>
     </dependency>
   </dependencies>

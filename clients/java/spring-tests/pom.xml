@@ -19,8 +19,8 @@
 
   <properties>
     <spring-boot.version>4.2.1</spring-boot.version>
-    <mybatis-spring.version>4.0.0</mybatis-spring.version>
-    <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx512m</argLine>
+    <mybatis-spring.version>4.1.0</mybatis-spring.version>
+    <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx512m -Dfile.encoding=COMPAT</argLine>
     <database.servers>true</database.servers>
     <maven.install.skip>true</maven.install.skip>
   </properties>
@@ -30,7 +30,7 @@
       <dependency>
         <groupId>org.junit</groupId>
         <artifactId>junit-bom</artifactId>
-        <version>5.13.4</version>
+        <version>6.1.3</version>
         <type>pom</type>
         <scope>import</scope>
       </dependency>
@@ -134,7 +134,7 @@
     <dependency>
       <groupId>org.mybatis</groupId>
       <artifactId>mybatis</artifactId>
-      <version>3.5.19</version>
+      <version>3.6.0</version>
       <scope>test</scope>
     </dependency>
     <dependency>

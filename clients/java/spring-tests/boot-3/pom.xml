@@ -12,14 +12,14 @@
 
   <properties>
     <spring-boot.version>3.5.0</spring-boot.version>
-    <mybatis-spring.version>3.0.5</mybatis-spring.version>
+    <mybatis-spring.version>3.0.6</mybatis-spring.version>
     <!-- Only the profile `long` repeats the tests with the tag `servers` or `slow` on this version. -->
     <excludedGroups>long,servers,slow</excludedGroups>
     <database.servers>false</database.servers>
   </properties>
 
   <dependencies>
-    <!-- For the test in the fencing guide. With Spring Boot 4, it would need JUnit 6. -->
+    <!-- For the test in the fencing guide. -->
     <dependency>
       <groupId>org.springframework.boot</groupId>
       <artifactId>spring-boot-test</artifactId>

@@ -15,22 +15,10 @@ class Redeploy {
     for (int i = 0; i < 3; i++) {
       deployAndUndeploy(tomcat);
     }
-    displaceRecordCaches();
-    // Before JDK 19, the process reaper pins the code that started it until it has idled a minute.
-    for (int i = 0; i < 20 && host.findReloadedContextMemoryLeaks().length > 0; i++) {
-      Thread.sleep(5000);
-    }
     System.out.printf(
         "leaked class loaders: %d, agents: %d%n",
         host.findReloadedContextMemoryLeaks().length, ProcessHandle.current().children().count());
     System.exit(0);
-  }
-
-  /** JDK 17 pins the last record whose generated methods were linked, here one of Spring Boot. */
-  private static void displaceRecordCaches() {
-    record Own(Own inner) {}
-    Own own = new Own(null);
-    System.out.println(own + " " + own.equals(new Own(own)) + " " + own.hashCode());
   }
 
   private static void deployAndUndeploy(Tomcat tomcat) {

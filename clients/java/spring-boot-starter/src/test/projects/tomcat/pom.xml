@@ -15,6 +15,10 @@
   <version>1</version>
   <packaging>war</packaging>
 
+  <properties>
+    <java.version>25</java.version>
+  </properties>
+
   <dependencies>
     <dependency>
       <groupId>dev.leasehold</groupId>

@@ -15,6 +15,9 @@
   <version>1</version>
 
   <properties>
+    <java.version>25</java.version>
+    <!-- The Kotlin of Spring Boot 3 does not run on Java 25. -->
+    <kotlin.version>2.5.0</kotlin.version>
     <kotlin.compiler.daemon>false</kotlin.compiler.daemon>
   </properties>
 

@@ -10,12 +10,10 @@ import java.util.List;
 import java.util.concurrent.FutureTask;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterAll;
-import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeAll;
-import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
-import org.junit.jupiter.api.TestInfo;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.extension.ExtendWith;
 import org.springframework.context.ApplicationContext;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
@@ -23,8 +21,8 @@ import org.springframework.test.context.ContextConfiguration;
 import org.springframework.test.context.ContextConfigurationAttributes;
 import org.springframework.test.context.MergedContextConfiguration;
 import org.springframework.test.context.SmartContextLoader;
-import org.springframework.test.context.TestContextManager;
 import org.springframework.test.context.TestExecutionListeners;
+import org.springframework.test.context.junit.jupiter.SpringExtension;
 import org.springframework.test.context.transaction.TestTransaction;
 import org.springframework.test.context.transaction.TransactionalTestExecutionListener;
 import org.springframework.transaction.PlatformTransactionManager;
@@ -36,10 +34,10 @@ import org.springframework.transaction.support.TransactionTemplate;
 import shop.SmallJpaApp.Shelf;
 
 /**
- * A fenced method can join the transaction of a test, but none of the application. The class calls
- * Spring's test framework itself, since the extension of Spring 7 needs JUnit 6. A transaction
+ * A fenced method can join the transaction of a test, but none of the application. A transaction
  * belongs to its thread, so all steps must run on the same one.
  */
+@ExtendWith(SpringExtension.class)
 @Transactional
 @ContextConfiguration(loader = TransactionalTestsTest.Loader.class)
 @TestExecutionListeners(TransactionalTestExecutionListener.class)
@@ -47,7 +45,6 @@ import shop.SmallJpaApp.Shelf;
 class TransactionalTestsTest {
   private static App app;
 
-  private final TestContextManager framework = new TestContextManager(getClass());
   private final Scopes scopes = app.bean(Scopes.class);
 
   static class Loader implements SmartContextLoader {
@@ -76,18 +73,6 @@ class TransactionalTestsTest {
   @AfterAll
   static void stop() {
     app.close();
-  }
-
-  @BeforeEach
-  @Timeout(value = 240, threadMode = Timeout.ThreadMode.SAME_THREAD)
-  void begin(TestInfo test) throws Exception {
-    framework.beforeTestMethod(this, test.getTestMethod().orElseThrow());
-  }
-
-  @AfterEach
-  @Timeout(value = 240, threadMode = Timeout.ThreadMode.SAME_THREAD)
-  void rollBack(TestInfo test) throws Exception {
-    framework.afterTestMethod(this, test.getTestMethod().orElseThrow(), null);
   }
 
   @Test

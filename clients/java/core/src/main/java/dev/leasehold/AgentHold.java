@@ -129,7 +129,7 @@ final class AgentHold implements Hold {
 
   void releaseUnused() {
     dropMinHold();
-    var unused = releaseAsync();
+    var _ = releaseAsync();
   }
 
   /** Returns whether this hold is for that lock, alone or among others. */

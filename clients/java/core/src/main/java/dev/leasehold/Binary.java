@@ -91,10 +91,10 @@ final class Binary {
     }
   }
 
-  /** The JDK reports EACCES only as text, in one of two formats. */
+  /** The JDK reports EACCES only as text. */
   private static boolean isDenied(IOException e) {
     String message = String.valueOf(e.getMessage());
-    return !Windows.IS_CURRENT && (message.contains("error=13,") || message.contains("error: 13 "));
+    return !Windows.IS_CURRENT && message.contains("error: 13 ");
   }
 
   static String platform() {

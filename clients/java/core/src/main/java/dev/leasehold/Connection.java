@@ -261,7 +261,7 @@ final class Connection {
       try {
         // This allocation tests that the heap has room again. Reporting the end may load classes,
         // and one whose initialization runs out of memory stays unusable.
-        var unused = new byte[MIN_FREE_HEAP];
+        var _ = new byte[MIN_FREE_HEAP];
         reportEnd();
         return;
       } catch (VirtualMachineError e) {
@@ -314,8 +314,9 @@ final class Connection {
     long version = response.number("version");
     if (version < Protocol.VERSION) {
       String why =
-          "the agent speaks protocol version %s, and this client needs %s: upgrade the agent";
-      end(LossReason.AGENT, Message.unsupported(why.formatted(version, Protocol.VERSION)));
+          "the agent speaks protocol version %s, and this client needs %s: upgrade the agent"
+              .formatted(version, Protocol.VERSION);
+      end(LossReason.AGENT, Message.unsupported(why));
       return;
     }
 

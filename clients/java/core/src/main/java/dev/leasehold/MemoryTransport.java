@@ -108,7 +108,7 @@ final class MemoryTransport implements Transport {
       case "hello" -> {
         label = request.text("label");
         // The shared agent has had its one hello, so each client gets a copy of that response.
-        var unused =
+        var _ =
             agent.greeting.thenAccept(greeting -> deliver(Protocol.greetingWithId(greeting, id)));
         return;
       }

@@ -25,8 +25,8 @@ final class ThreadHolds {
   private static final int MAX_LOST_HOLDS = 4096;
 
   /**
-   * The key of an entry. It declares {@code equals} itself, since on JDK 17 the generated one of a
-   * record pins its class loader.
+   * The key of an entry. It declares {@code equals} itself, since the generated one of a record
+   * pins its class loader.
    */
   record Owner(String name, boolean isReadWrite, Thread thread) {
     @Override

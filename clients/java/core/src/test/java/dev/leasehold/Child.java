@@ -28,14 +28,10 @@ final class Child implements AutoCloseable {
 
   /** Returns the command for a JVM with the client and the tests in its class path. */
   static ProcessBuilder java(String... arguments) {
-    return java(Path.of(System.getProperty("java.home")), arguments);
-  }
-
-  static ProcessBuilder java(Path home, String... arguments) {
     List<String> command =
         new ArrayList<>(
             List.of(
-                home.resolve("bin/java").toString(),
+                Path.of(System.getProperty("java.home"), "bin", "java").toString(),
                 "-XX:TieredStopAtLevel=1",
                 "-XX:+UseSerialGC"));
     command.addAll(List.of(arguments));

@@ -4,7 +4,6 @@ import static java.util.concurrent.TimeUnit.SECONDS;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
-import static org.junit.jupiter.api.Assumptions.abort;
 
 import dev.leasehold.testkit.RedisServer;
 import java.io.IOException;
@@ -13,7 +12,6 @@ import java.net.ServerSocket;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
-import java.util.ArrayList;
 import java.util.List;
 import java.util.Random;
 import java.util.concurrent.Callable;
@@ -21,8 +19,6 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicInteger;
-import java.util.regex.Matcher;
-import java.util.regex.Pattern;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Order;
@@ -510,7 +506,6 @@ class FaultsTest extends Fixture {
     Child jvm =
         start(
             Child.java(
-                jdkWithVirtualThreads(),
                 "-Djdk.virtualThreadScheduler.parallelism=1",
                 "-Djdk.virtualThreadScheduler.maxPoolSize=1",
                 Programs.class.getName(),
@@ -519,26 +514,5 @@ class FaultsTest extends Fixture {
                 name));
 
     assertThat(jvm.expect("counted")).isEqualTo("counted 1000");
-  }
-
-  /** Looks at this JDK, at those in variables named JAVA_HOME*, and at those beside this one. */
-  private static Path jdkWithVirtualThreads() throws IOException {
-    Path own = Path.of(System.getProperty("java.home"));
-    List<Path> homes = new ArrayList<>(List.of(own));
-    System.getenv()
-        .forEach((key, value) -> homes.add(key.startsWith("JAVA_HOME") ? Path.of(value) : own));
-    try (Stream<Path> siblings = Files.list(own.getParent())) {
-      siblings.sorted().forEach(homes::add);
-    }
-    for (Path home : homes) {
-      Path release = home.resolve("release");
-      Matcher version =
-          Pattern.compile("JAVA_VERSION=\"(\\d+)")
-              .matcher(Files.exists(release) ? Files.readString(release) : "");
-      if (version.find() && Integer.parseInt(version.group(1)) >= 21) {
-        return home;
-      }
-    }
-    return abort("this test needs a JDK 21 or newer: name it in JAVA_HOME_21");
   }
 }

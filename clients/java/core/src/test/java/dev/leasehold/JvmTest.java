@@ -159,9 +159,6 @@ class JvmTest extends Fixture {
 
   static class Unloading {
     public static void main(String[] args) throws Exception {
-      // Before JDK 19, the process reaper pins the code that started it until it has idled a
-      // minute.
-      new ProcessBuilder("true").start().waitFor();
       WeakReference<ClassLoader> loader = deploy(args);
       awaitThreads();
       while (loader.get() != null) {

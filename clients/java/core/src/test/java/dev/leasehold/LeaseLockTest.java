@@ -30,7 +30,7 @@ class LeaseLockTest extends Fixture {
     assertThat(lock.getHoldCount()).isEqualTo(2);
     lock.unlock();
 
-    assertThat(lock.isHeldByThread(Thread.currentThread().getId())).isTrue();
+    assertThat(lock.isHeldByThread(Thread.currentThread().threadId())).isTrue();
     assertThat(onOtherThread(() -> lock.isHeldByCurrentThread() || lock.tryLock())).isFalse();
     assertThat(remote.isLocked()).isTrue();
     assertThat(remote.remainTimeToLive()).isBetween(1L, 30_000L);

@@ -44,7 +44,7 @@ class LongTest extends Fixture {
       <project>
         <modelVersion>4.0.0</modelVersion>
         <groupId>example</groupId><artifactId>example</artifactId><version>1</version>
-        <properties><maven.compiler.source>17</maven.compiler.source><maven.compiler.target>17</maven.compiler.target></properties>
+        <properties><maven.compiler.release>25</maven.compiler.release></properties>
         <repositories><repository><id>built</id><url>%s</url></repository></repositories>
         <dependencies>%s</dependencies>
       </project>

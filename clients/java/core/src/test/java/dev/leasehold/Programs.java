@@ -68,8 +68,7 @@ public final class Programs {
   }
 
   private static void countOnVirtualThreads(LeaseLock lock) throws Exception {
-    ExecutorService threads =
-        (ExecutorService) Executors.class.getMethod("newVirtualThreadPerTaskExecutor").invoke(null);
+    ExecutorService threads = Executors.newVirtualThreadPerTaskExecutor();
     CountDownLatch started = new CountDownLatch(1000);
     AtomicInteger count = new AtomicInteger();
     Callable<Object> task =

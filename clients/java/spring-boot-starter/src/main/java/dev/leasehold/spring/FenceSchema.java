@@ -67,7 +67,7 @@ final class FenceSchema implements SmartInitializingSingleton {
       // Force the migrations to run first. Spring Boot runs them before it creates a JdbcOperations
       // bean, even if all beans are lazy.
       if (ClassUtils.isPresent(JDBC_OPERATIONS, Table.class.getClassLoader())) {
-        var unused = beans.getBeanProvider(JdbcOperations.class).stream().toList();
+        var _ = beans.getBeanProvider(JdbcOperations.class).stream().toList();
       }
 
       try (Connection connection = beans.getBean(DataSource.class).getConnection()) {

@@ -73,10 +73,7 @@ final class PemFile {
   /** A rename shows no agent a partial file, and follows no link that has taken the file's name. */
   private void replace() throws IOException {
     Path directory = Objects.requireNonNull(path.toAbsolutePath().getParent());
-    // Some JDKs reject a link to a directory, such as /tmp on macOS, in createDirectories.
-    if (!Files.isDirectory(directory)) {
-      Files.createDirectories(directory);
-    }
+    Files.createDirectories(directory);
 
     Path draft = Files.createTempFile(directory, "leasehold-trust-", ".tmp");
     try {

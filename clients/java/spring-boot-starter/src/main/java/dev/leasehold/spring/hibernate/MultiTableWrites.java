@@ -120,7 +120,7 @@ final class MultiTableWrites {
         found.add(tables.writeTo(SqlText.simpleName(listed), column));
       }
     }
-    return found;
+    return List.copyOf(found);
   }
 
   /** Reads {@code delete a, b from ...} or {@code delete from a, b using ...}. */
@@ -144,7 +144,7 @@ final class MultiTableWrites {
         found.add(new Write(name, SqlText.DELETE));
       }
     }
-    return found;
+    return List.copyOf(found);
   }
 
   /** Reads the name that starts each item. Only parentheses around tables are entered. */
