@@ -71,10 +71,8 @@ pub struct GoProgram {
     pub version: &'static str,
 }
 
-/// uWSGI has no wheel, so pip needs Python's headers to compile it.
-const PYTHON_PROBE: &str = "python3 -c 'import ensurepip, os, pip, sys, sysconfig
-has_headers = os.path.exists(sysconfig.get_path(\"include\") + \"/Python.h\")
-sys.exit(sys.version_info < (3, 15) or not has_headers)'";
+const PYTHON_PROBE: &str =
+    "python3 -c 'import ensurepip, pip, sys; sys.exit(sys.version_info < (3, 15))'";
 
 const NODE_PROBE: &str = r"command -v npm && node --version | grep -E '^v(2[6-9]|[3-9][0-9])\.'";
 
@@ -313,7 +311,7 @@ pub fn recipe(tool: Tool) -> Recipe {
         Tool::Python => manual(
             "Python",
             PYTHON_PROBE,
-            "install Python 3.15 or newer, with pip, venv and its headers",
+            "install Python 3.15 or newer, with pip and venv",
         ),
         Tool::PythonPackages => {
             download("Python packages", Package::PythonTools, 70).requiring(&[Tool::Python])

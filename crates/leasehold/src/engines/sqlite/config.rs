@@ -105,7 +105,6 @@ fn parse_options(url: &Url) -> Result<bool, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::env;
 
     fn parse(url: &str) -> Result<Config, Error> {
         Config::parse(&Url::parse(url)?)
@@ -132,7 +131,7 @@ mod tests {
         );
         assert_eq!(
             path("sqlite:locks.db"),
-            env::current_dir().unwrap().join("locks.db")
+            std::env::current_dir().unwrap().join("locks.db")
         );
     }
 
