@@ -29,7 +29,7 @@ def build_java() -> None:
     stamp = JAVA / "target/built"
     sources = ["**/pom.xml", "**/src/**/*", "testkit/**/*"]
     options = ["--batch-mode", "--quiet", "-Dquick", "-Dmdep.outputFile=target/classpath"]
-    list_libraries = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath"
+    list_libraries = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath"
 
     with _locked(JAVA):
         if _is_stale(stamp, JAVA, sources):

@@ -57,7 +57,7 @@ impl Language {
             Language::Java => Command::new("mvn")
                 .args(["--batch-mode", "--quiet", "-f", "clients/java", "-Dquick"])
                 .args(["-Pbench", "-pl", "bench", "-am", "compile"])
-                .arg("org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath")
+                .arg("org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath")
                 .arg("-Dmdep.outputFile=target/bench-classpath")
                 .status(),
             Language::Node => Command::new("python3")
