@@ -65,8 +65,8 @@ class ProjectsTest {
       for (int second = 0; second < 60 && !get(port, "held").equals("0"); second++) {
         Thread.sleep(1000);
       }
-      assertThat(get(port, "held")).isEqualTo("0");
       String counts = get(port, "counts");
+      assertThat(get(port, "held")).as("%s%n%s", counts, Files.readString(log)).isEqualTo("0");
       System.out.println("Spring Boot " + version + ": " + counts);
       assertThat(counts).matches("0 overlaps, [1-9]\\d+ completed, [1-9]\\d+ cancelled");
     } finally {
