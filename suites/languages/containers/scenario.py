@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import os
 import select
 import signal
@@ -97,7 +98,7 @@ def _hand_off(
     ):
         granted = pool.submit(wait_for_lock)
         eventually(lambda: locks.inspect(name).waiters)
-        program = os.pidfd_open(_first_child(_first_child(container.pid)))
+        program = _pidfd_open(_first_child(_first_child(container.pid)))
 
         started = time.monotonic()
         expected_code = _end(container, ending)
@@ -107,6 +108,13 @@ def _hand_off(
 
         assert container.wait() == expected_code
         return _HandOffTimes(granted.result() - started, granted.result() - exited)
+
+
+def _pidfd_open(pid: int) -> int:
+    """Call the C library, since a Python built for old kernels has no `os.pidfd_open`."""
+    descriptor: int = ctypes.CDLL(None, use_errno=True).pidfd_open(pid, 0)
+    assert descriptor >= 0, os.strerror(ctypes.get_errno())
+    return descriptor
 
 
 @contextmanager
