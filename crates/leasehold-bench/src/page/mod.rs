@@ -314,11 +314,11 @@ fn pool_table(pools: &[&Measurement]) -> String {
 
 fn client_table(clients: &[&Measurement]) -> String {
     let mut rows = header(&["Client and other lock", "Round trip"]);
-    let direct = clients[0]
-        .cases
+    let cases = &clients[0].cases;
+    let first_row = cases
         .iter()
-        .filter(|runs| runs.case.delay.is_none());
-    rows[0].extend(direct.map(|runs| runs.case.label()));
+        .take_while(|runs| runs.case.delay == cases[0].case.delay);
+    rows[0].extend(first_row.map(|runs| runs.case.label()));
 
     for client in clients {
         for cases in client.cases.chunk_by(|a, b| a.case.delay == b.case.delay) {
@@ -481,6 +481,16 @@ mod tests {
         assert_eq!(rows.len(), 4, "{table}");
         assert_eq!(rows[0], format!("|Redis|30(20–60)|{peer}|{peer}|"));
         assert_eq!(rows[3], format!("|etcd|30(20–60)|{peer}|||"));
+    }
+
+    #[test]
+    fn table_without_a_loopback_row_names_its_columns() {
+        let all: Vec<_> = plan::on_page().iter().map(measurement).collect();
+
+        let table = client_table(&named(&all, "eviction/")).replace(' ', "");
+
+        let columns = "|Roundtrip|1caller|64callers,ownlocks|16callers,onelock|\n";
+        assert!(table.contains(columns), "{table}");
     }
 
     #[test]
