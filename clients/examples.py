@@ -58,7 +58,8 @@ LANGUAGES = {
         ],
     ),
     "java": Client(
-        sources=["*/src/main"],
+        # The POMs name the version of Java, and the plugins that can compile it.
+        sources=["*/src/main", "pom.xml", "*/pom.xml", "*/*/pom.xml"],
         commands=["mvn --batch-mode --no-transfer-progress test -Dquick"],
     ),
     "node": Client(
