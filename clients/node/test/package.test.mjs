@@ -92,7 +92,7 @@ test("the types work with nodenext in both module formats, and await using runs"
     void main();`;
   const files = [write("typed.mts", source), write("typed.cts", source)];
   const tsc = join(PACKAGE, "node_modules/typescript/bin/tsc");
-  const options = "--strict --module nodenext --target es2025 --skipDefaultLibCheck".split(" ");
+  const options = "--strict --module nodenext --target es2022 --skipDefaultLibCheck".split(" ");
 
   await run(process.execPath, [tsc, ...options, ...files], { cwd: project });
 
