@@ -6,6 +6,8 @@ import asyncio
 import time
 import unittest
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import django
 import pytest
@@ -61,7 +63,7 @@ def test_a_write_keeps_the_lock_until_the_transaction_ends(
         transaction.set_rollback(is_rolled_back)
 
     assert not is_held(locks, name)
-    assert connection.execute_wrappers == []
+    assert len(connection.execute_wrappers) == 1  # only the permanent one
 
 
 def test_an_error_frees_the_lock_only_after_the_rollback(locks: Locks, name: str) -> None:
@@ -200,6 +202,44 @@ def test_a_free_permit_is_taken_during_the_cooldown_of_another(locks: Locks, nam
         assert len(locks.inspect(name).holders) == 2
 
 
+@pytest.mark.parametrize("count", [None, 2])
+def test_a_free_member_is_taken_during_the_cooldown_of_another(
+    locks: Locks, name: str, count: int | None
+) -> None:
+    members: set[str | None] = set()
+
+    with transaction.atomic():
+        for _ in range(3):
+            with locks.pool(name, range(6), count=count, min_hold=20) as held:
+                withdraw()
+                members.update(held.members or [held.member])
+
+    assert len(members) == 3 * (count or 1)
+
+
+def test_a_member_that_becomes_free_ends_the_wait_for_a_cooldown(locks: Locks, name: str) -> None:
+    with transaction.atomic():
+        with locks.lock(f"{name}:1", min_hold=2):
+            pass
+
+        members = []
+        for _ in range(2):
+            with locks.pool(name, range(2), min_hold=20) as held:
+                withdraw()
+                members.append(held.member)
+
+    assert sorted(members) == ["0", "1"]
+
+
+def test_a_pool_with_other_members_is_not_rejected(locks: Locks, name: str) -> None:
+    with transaction.atomic():
+        with locks.pool(name, [0]):
+            withdraw()
+
+        with locks.pool(name, [0, 1]) as held:
+            assert held.member == "1"
+
+
 def test_each_kept_permit_is_re_entered(locks: Locks, name: str) -> None:
     semaphore = locks.semaphore(name, 2, timeout=0)
 
@@ -244,23 +284,46 @@ def test_a_loss_inside_the_block_still_raises(locks: Locks, name: str) -> None:
         time.sleep(3)
 
 
-def test_only_a_transaction_that_keeps_a_lock_gives_up(
+def test_a_transaction_that_only_reads_keeps_waiting(
     locks: Locks, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_django, "ACQUIRE_TIMEOUT", 0.0)
     busy = locks.lock(f"{name}:busy", max_hold=BUSY_TIMEOUT)
-    locks.lock(f"{name}:taken").acquire()
+    with transaction.atomic():
+        withdraw()  # an earlier transaction does not count
 
     with transaction.atomic():
+        execute("SELECT 'waiting for update' FROM account -- not for update")
         busy.acquire()
         assert locks.lock(busy.name).acquire()  # waits until `max_hold` is over
 
-        with locks.lock(name):
-            withdraw()
 
-        assert not locks.lock(f"{name}:taken").acquire(timeout=0.01)
-        with pytest.raises(Busy, match="may be in a deadlock"):
-            locks.lock(f"{name}:taken").acquire()
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "UPDATE account SET balance = 1",
+        "SELECT * FROM account FOR UPDATE",
+        "SELECT * FROM account FOR NO KEY UPDATE OF account",
+        "SELECT * FROM account LOCK IN SHARE MODE",
+    ],
+)
+def test_a_transaction_with_a_row_lock_gives_up(
+    locks: Locks, name: str, statement: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_django, "ACQUIRE_TIMEOUT", 0.0)
+    locks.lock(name).acquire()
+
+    def view() -> None:
+        """Run on a new connection, which no acquire has seen."""
+        with closing(connection), transaction.atomic():
+            with connection.execute_wrapper(lambda *_: None):  # SQLite has no locking reads
+                execute(statement)
+
+            assert not locks.lock(name).acquire(timeout=0.01)
+            locks.lock(name).acquire()
+
+    with ThreadPoolExecutor() as threads, pytest.raises(Busy, match="may be in a deadlock"):
+        threads.submit(view).result()
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,8 @@ import re
 import sys
 import weakref
 from collections.abc import Callable, Iterator
+from functools import cache
+from importlib import import_module
 from typing import Any
 
 from ._errors import InvalidRequest
@@ -21,14 +23,15 @@ from ._protocol import Message
 from ._section import thread_owner
 
 ACQUIRE_TIMEOUT = 30.0
-"""How many seconds a transaction that keeps a lock waits for another one without a timeout.
+"""How many seconds a transaction that has written or locked a row waits without a timeout.
 
-Two transactions that take their locks in opposite orders would otherwise wait forever.
+The lock's holder may keep it until its commit, and wait for a row or a lock of this transaction.
+Neither the database nor the store sees that cycle, so both would otherwise wait forever.
 """
 
 TIMEOUT_REASON = (
-    "this transaction keeps an earlier lock until its commit, so it may be in a deadlock: retry "
-    "it, or take the locks outside of atomic()"
+    "this transaction has written or locked a row, so it may be in a deadlock: retry it, take the "
+    "locks outside of atomic(), or set a longer timeout"
 )
 _OTHER_KIND = (
     "this transaction keeps {!r} until its commit, as another kind of lock or in another set: "
@@ -47,21 +50,57 @@ _READ = re.compile(r"[\s(]*(SELECT|SHOW|SET|SAVEPOINT|RELEASE|ROLLBACK)\b", re.I
 _READ_WITH_SUBQUERIES = re.compile(
     r"\s*WITH\b(?!.*\b(INSERT|UPDATE|DELETE|MERGE)\b)", re.IGNORECASE | re.DOTALL
 )
+_STRING_OR_COMMENT = re.compile(rf"'[^']*'|{_COMMENT.pattern}", re.DOTALL)
+_LOCKING_CLAUSE = re.compile(
+    r"\b(FOR\s+(NO\s+)?(KEY\s+)?(UPDATE|SHARE)|LOCK\s+IN\s+SHARE\s+MODE)\b", re.IGNORECASE
+)
 
 
 def open_transactions() -> list[OuterTransaction]:
     """Return the transactions of this thread, one for each database with an open `atomic()`."""
-    connections = getattr(sys.modules.get("django.db"), "connections", None)
-    if connections is None or not sys.modules["django.conf"].settings.configured:
-        return []
-    if sys.modules["django"].VERSION < (4, 2):
+    return [_transaction_of(each) for each in observe_connections() if _will_end(each)]
+
+
+def observe_connections() -> list[Any]:
+    """Return the connections of this thread. From now on, these and all new ones are observed.
+
+    A transaction may lock rows before its first acquire. Asking the database for them instead would
+    take a snapshot before the wait.
+    """
+    handler = getattr(sys.modules.get("django.db"), "connections", None)
+    if handler is None or sys.modules["django"].VERSION < (4, 2):
         return []
 
-    return [
-        _transaction_of(connection)
-        for connection in connections.all(initialized_only=True)
-        if _will_end(connection)
-    ]
+    _observe_new_connections()
+    if not sys.modules["django.conf"].settings.configured:
+        return []
+
+    connections: list[Any] = handler.all(initialized_only=True)
+    for connection in connections:
+        _observe(connection)
+    return connections
+
+
+@cache
+def _observe_new_connections() -> None:
+    import_module("django.db.backends.signals").connection_created.connect(_observe)
+
+
+def _observe(connection: Any, **_signal: object) -> None:
+    # Django removes the application's wrappers from the end of this list.
+    if _note_row_locks not in connection.execute_wrappers:
+        connection.execute_wrappers.insert(0, _note_row_locks)
+
+
+def _note_row_locks(
+    execute: Callable[..., object], sql: object, parameters: object, many: bool, context: Any
+) -> object:
+    """Execute a statement, as one of the connection's `execute_wrappers`."""
+    connection = context["connection"]
+    if _will_end(connection):
+        transaction = _transaction_of(connection)
+        transaction.has_locked_rows = transaction.has_locked_rows or _locks_rows(sql)
+    return execute(sql, parameters, many, context)
 
 
 def reject_if_kept(pool: Pool, kind: Message) -> None:
@@ -87,7 +126,6 @@ def _transaction_of(connection: Any) -> OuterTransaction:
         if isinstance(wrapper, OuterTransaction):
             return wrapper
 
-    # Django removes the application's wrappers from the end of this list.
     transaction = OuterTransaction(connection.execute_wrappers)
     connection.execute_wrappers.insert(0, transaction)
     _open.add(transaction)
@@ -119,6 +157,8 @@ class OuterTransaction:
         """The kind of each hold that has not written yet."""
         self._kept: list[Hold] = []
         self._kept_by_name: dict[object, dict[Hold, Message]] = {}
+        self.has_locked_rows = False
+        """Whether it has sent a write or a locking read."""
         self.blocked_thread = None if asyncio._get_running_loop() else thread_owner()
         """The thread in which an event loop can only run inside of this transaction."""
 
@@ -149,15 +189,12 @@ class OuterTransaction:
             for name in names(kind):
                 self._kept_by_name.setdefault(_identify(hold.pool, name), {})[hold] = kind
 
-    def delays_release(self) -> bool:
-        """Return whether it keeps a lock whose block has ended."""
-        return any(hold.is_release_due for hold in self._kept)
-
     def find_kept(self, pool: Pool, kind: Message, until: float) -> Hold | None:
         """Return the hold that a new block must re-enter, if its cooldown is over by `until`."""
         due = [each for each in self.due_holds(pool, kind) if each[1].cooldown_end <= until]
         usable = [hold for _, hold, other in due if other == kind and not hold.is_downgraded]
-        if due and not usable:
+        # A pool with other members may have a free one.
+        if due and not usable and "members" not in kind:
             raise InvalidRequest(_OTHER_KIND.format(due[0][0]))
 
         return min(usable, key=lambda hold: hold.cooldown_end, default=None)
@@ -190,6 +227,11 @@ class OuterTransaction:
 def _identify(pool: Pool, name: str) -> object:
     """Return a key for a lock that is equal for all clients of its store."""
     return pool.agent.path, pool.hello.get("url"), name
+
+
+def _locks_rows(sql: object) -> bool:
+    """Return whether a statement looks like a write or a locking read."""
+    return not _is_read(sql) or bool(_LOCKING_CLAUSE.search(_STRING_OR_COMMENT.sub(" ", str(sql))))
 
 
 def _is_read(sql: object) -> bool:

@@ -63,7 +63,8 @@ class BaseHeld:
         self.token = int(grant["token"])
         """The fencing token: larger than that of every earlier grant, unless the store has lost
         writes. To protect a write, use `fence`, which also tells two holders with equal tokens
-        apart."""
+        apart. Blocks that re-enter a lock are one hold with one token, also in Django's
+        `atomic()`."""
         self.tokens: dict[str, int] = {}
         """The token of each lock, if several are held at once."""
         if "tokens" in grant:

@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterable
 from typing import Any, Unpack
 
+from . import _django as django
 from . import _flows as flows
 from ._agent import Agent
 from ._claims import LockInfo
@@ -195,6 +196,8 @@ def connect(
         raise TypeError(f"url must be a URL string, got {type(url).__name__}{_redis_hint(url)}")
     if fallback and not _is_text(fallback):
         raise TypeError(f"fallback must be a URL string, got {type(fallback).__name__}")
+
+    django.observe_connections()
 
     url = url or os.environ.get("LEASEHOLD_URL")
     fallback = fallback or os.environ.get("LEASEHOLD_FALLBACK")
