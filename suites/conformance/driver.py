@@ -47,10 +47,15 @@ class Driver:
         self.pid = process.pid
         self.cannot: list[str] = []
         self.losses: dict[int, Message] = {}
-        self.channel = Channel(process.stdout, process.stdin, self._on_loss)
+        self.warnings: list[str] = []
+        """What the client has logged."""
+        self.channel = Channel(process.stdout, process.stdin, self._on_event)
 
-    def _on_loss(self, event: Message) -> None:
-        self.losses.setdefault(event["lost"], event)
+    def _on_event(self, event: Message) -> None:
+        if "warning" in event:
+            self.warnings.append(event["warning"])
+        else:
+            self.losses.setdefault(event["lost"], event)
 
     async def connect(self, url: str) -> None:
         """Let the driver create its client, and learn what it cannot do."""
