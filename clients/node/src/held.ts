@@ -45,7 +45,8 @@ export interface Held extends AsyncDisposable {
    * Throws a {@link LostError} unless the lock is held for `minLeft` more milliseconds.
    *
    * It is also right in code that blocks the event loop. Most calls only read the clock. If the known
-   * deadline is out of date, it asks the agent, and blocks for at most 200 ms.
+   * deadline is out of date, it asks the agent, and blocks for at most 200 ms. A new permit or
+   * read-write lock that lacks `minLeft` waits for its first renewal, for at most 4 s.
    */
   check(minLeft?: number): void;
   /** Asks the agent for the current deadline without blocking, and then calls {@link check}. */

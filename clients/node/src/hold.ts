@@ -15,20 +15,26 @@ import { InvalidRequestError, LostError, type LossReason, UnsupportedError } fro
 import { fencedValue, fenceTransaction } from "./fence.js";
 import type { Fence, FencedValue, RedisClient } from "./fence.js";
 import type { Held } from "./held.js";
-import { Lease, MIN_TIME_LEFT } from "./lease.js";
+import { FIRST_RENEWAL_TIMEOUT, Lease, MIN_TIME_LEFT } from "./lease.js";
 import type { Report } from "./listener.js";
 import { detachedTtl, duration, type LockOptions } from "./options.js";
 import * as protocol from "./protocol.js";
 import { errorOf, nameOfSet, warnOf } from "./protocol.js";
 import type { LockSpec, Message } from "./protocol.js";
 import type { Session } from "./session.js";
-import { Timer } from "./timers.js";
+import { block, sleep, Timer } from "./timers.js";
 import { transactionOf } from "./transaction.js";
 import type { Database, ExecuteSql, SqlConnection } from "./transaction.js";
 import { watchForAwait } from "./unawaited.js";
 
 /** The promise that `finish` returns, to be resolved once the release or the detach is complete. */
 type Ending = PromiseWithResolvers<void>;
+
+/** The agent's default. */
+const DEFAULT_TTL = 30_000;
+
+/** The time between two checks while a new permit waits for its first renewal. */
+const RENEWAL_POLL_INTERVAL = 2;
 
 /** @internal */
 export class Hold implements Held, Subscriber {
@@ -97,7 +103,7 @@ export class Hold implements Held, Subscriber {
     this.#id = this.#connection.send(request, (response) => {
       if (response.token) {
         this.token = BigInt(response.token);
-        this.#onGrant(response, options);
+        this.#onGrant(response, options, sent);
         this.#onConfirmation(sent, response);
       } else if (response.error !== "frozen") {
         // Nothing is left to release. A frozen agent, however, may still grant the lock.
@@ -110,7 +116,7 @@ export class Hold implements Held, Subscriber {
     this.#connection.subscribers.set(this.#id, this);
   }
 
-  #onGrant(grant: Message, options: LockOptions): void {
+  #onGrant(grant: Message, options: LockOptions, sent: number): void {
     this.name ||= nameOfSet(grant.names ?? [grant.name ?? ""]);
     this.member = grant.member;
     if (this.#spec.members && grant.member !== undefined) this.name += `:${grant.member}`;
@@ -125,6 +131,8 @@ export class Hold implements Held, Subscriber {
     if (isResumed) {
       this.#spec = grant;
       this.#worker = grant.worker;
+    } else if (this.#spec.permits || this.#spec.shared !== undefined) {
+      this.#lease.setPermit(sent, options.ttl ?? DEFAULT_TTL);
     }
 
     const { maxHold = Infinity, minHold = grant.min_hold_ms } = options;
@@ -207,6 +215,8 @@ export class Hold implements Held, Subscriber {
 
   check(minLeft = 0): void {
     const needed = duration("minLeft", minLeft);
+    if (needed > 0) this.#blockForFirstRenewal(needed);
+
     const left = this.#currentLeft(needed);
     if (left > needed) return;
     if (left > 0) {
@@ -216,8 +226,26 @@ export class Hold implements Held, Subscriber {
   }
 
   async refresh(minLeft = 0): Promise<void> {
+    const needed = duration("minLeft", minLeft);
+
     await this.#call(protocol.checkRequest(this.#id));
-    this.check(minLeft);
+    while (this.#lease.needsFirstRenewal(needed, now())) {
+      await sleep(RENEWAL_POLL_INTERVAL);
+      await this.#call(protocol.checkRequest(this.#id));
+    }
+    this.check(needed);
+  }
+
+  #blockForFirstRenewal(needed: number): void {
+    // Counting bounds the wait even if a test has stopped the clock.
+    let polls = FIRST_RENEWAL_TIMEOUT / RENEWAL_POLL_INTERVAL;
+
+    while (polls-- > 0 && this.#lease.needsFirstRenewal(needed, now())) {
+      if (!this.#lease.isChecking) this.#sendCheck(protocol.checkRequest(this.#id));
+      this.#connection.flush();
+      block(RENEWAL_POLL_INTERVAL);
+      this.#connection.poll();
+    }
   }
 
   fence(target: SqlConnection | Database, execute?: ExecuteSql): Promise<void> {

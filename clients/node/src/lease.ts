@@ -23,6 +23,12 @@ const POLL_INTERVAL = 10;
 /** The agent allows for clock drift, so the last deadline is a little before the end of `maxHold`. */
 const MAX_HOLD_FACTOR = 0.98;
 
+/** The agent sends a grant's first renewal at once. This covers a brief wait, and that renewal. */
+export const FIRST_RENEWAL_TIMEOUT = 4000;
+
+/** Before its first renewal, a lease is what was left of a queue entry: at most 3/4 of the TTL. */
+const FIRST_LEASE_FACTOR = 0.8;
+
 export class Lease {
   #state: "waiting" | "held" | "over" = "waiting";
   /** Until when the lock is certain to be held. */
@@ -39,6 +45,8 @@ export class Lease {
   #pollAt = 0;
   /** An expiry at this deadline or a later one has the reason `max_hold`. */
   #maxHoldAt = Infinity;
+  /** The request of a permit, which may be granted before its first renewal. */
+  #permit: { sent: number; ttl: number } | undefined;
 
   get isHeld(): boolean {
     return this.#state === "held";
@@ -77,6 +85,18 @@ export class Lease {
     return this.isOver ? 0 : Math.max(this.#deadline - at, 0);
   }
 
+  /** Returns whether a new permit lacks the time only because its first renewal is in flight. */
+  needsFirstRenewal(needed: number, at: number): boolean {
+    if (!this.#permit || !this.isHeld || this.left(at) > needed) return false;
+
+    const { sent, ttl } = this.#permit;
+    const isFirstLease = this.#deadline - sent < ttl * FIRST_LEASE_FACTOR;
+    const wouldSuffice = needed < Math.min(ttl, this.#maxHoldAt - at);
+    return (
+      isFirstLease && wouldSuffice && at < Math.min(sent + FIRST_RENEWAL_TIMEOUT, this.#deadline)
+    );
+  }
+
   isPollDue(at: number): boolean {
     return at >= this.#pollAt;
   }
@@ -103,6 +123,10 @@ export class Lease {
 
   setMaxHold(maxHold: number, at: number): void {
     this.#maxHoldAt = at + maxHold * MAX_HOLD_FACTOR - MIN_TIME_LEFT;
+  }
+
+  setPermit(sent: number, ttl: number): void {
+    this.#permit = { sent, ttl };
   }
 
   notePoll(at: number): void {

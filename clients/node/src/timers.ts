@@ -64,6 +64,19 @@ export function nextTurn(): Promise<void> {
   });
 }
 
+/** Resolves after `delay` milliseconds, and keeps the process alive until then. */
+export async function sleep(delay: number): Promise<void> {
+  const keepAlive = new KeepAlive();
+  keepAlive.ref();
+  await new Promise<void>((resolve) => new Timer(resolve).start(delay));
+  keepAlive.close();
+}
+
+/** Blocks the thread for `delay` milliseconds. */
+export function block(delay: number): void {
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, delay);
+}
+
 const resolved = Promise.resolve();
 
 /** Calls back in a microtask. */

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { GRACE_TIMEOUT, Lease, MIN_TIME_LEFT } from "../dist/lease.js";
+import { FIRST_RENEWAL_TIMEOUT, GRACE_TIMEOUT, Lease, MIN_TIME_LEFT } from "../dist/lease.js";
 
 /** Returns a lease that was granted at time 0. */
 function heldLease(validFor = 3000) {
@@ -39,4 +39,22 @@ test("a pause past the deadline allows one late check", () => {
 
 test("a lease that was about to expire gets no late check", () => {
   assert(!heldLease(MIN_TIME_LEFT).isCheckDue(9000));
+});
+
+test("a permit waits only for a first renewal that would suffice", () => {
+  const permit = (validFor, maxHold = Infinity) => {
+    const lease = heldLease(validFor);
+    lease.setPermit(0, 60_000);
+    lease.setMaxHold(maxHold, 0);
+    return lease;
+  };
+
+  assert(permit(6000).needsFirstRenewal(10_000, 100));
+
+  assert(!permit(6000).needsFirstRenewal(1000, 100));
+  assert(!permit(6000).needsFirstRenewal(60_000, 100));
+  assert(!permit(6000).needsFirstRenewal(10_000, FIRST_RENEWAL_TIMEOUT));
+  assert(!permit(6000, 8000).needsFirstRenewal(10_000, 100));
+  assert(!permit(59_000).needsFirstRenewal(59_500, 100));
+  assert(!heldLease(6000).needsFirstRenewal(10_000, 100));
 });
