@@ -79,7 +79,7 @@ def _check_detachable(hold: Hold, inner_section: Section | None) -> None:
     # Once an inner section has ended, the one that remains is its caller's.
     has_ended = inner_section is not None and inner_section not in hold.sections
     if len(hold.sections) > 1 or has_ended or hold.threads:
-        user = "a thread of `to_thread`" if hold.threads else "an outer block"
+        user = "`to_thread` or `shield`" if hold.threads else "an outer block"
         raise InvalidRequest(f"the lock {hold.name!r} cannot be detached while {user} uses it")
 
 

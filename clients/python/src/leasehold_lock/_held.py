@@ -22,7 +22,7 @@ from ._drivers import Database, Execute
 from ._errors import InvalidRequest, LockError, Lost
 from ._fence import Fence
 from ._fence_call import fence_connection, fence_with, require_awaited
-from ._hold import Hold
+from ._hold import Hold, shielded, start_task
 from ._lease import LOST
 from ._options import Duration, OnLost, seconds
 from ._section import Section
@@ -296,6 +296,18 @@ class AsyncHeld(BaseHeld):
 
         return await asyncio.to_thread(work_under_lock)
 
+    def shield(self, work: Awaitable[R], /) -> asyncio.Future[R]:
+        """Do what `asyncio.shield` does, and keep the lock until `work` has ended.
+
+        Neither a cancellation of the caller nor a loss of the lock cancels `work`. If the caller
+        leaves its block or releases the lock meanwhile, the release follows the end of `work`.
+        With `reentrant=True`, a coroutine may enter this lock again. Raise `Lost` without starting
+        the coroutine if the hold is over.
+        """
+        if not inspect.isawaitable(work):
+            raise TypeError(f"shield() takes an awaitable, such as work(), got {work!r}")
+        return asyncio.shield(_start_under_lock(self._hold, work))
+
     async def release(self) -> None:
         """Release this hold, from any task. Raise `Lost` if it was lost before.
 
@@ -320,6 +332,47 @@ class AsyncHeld(BaseHeld):
         """Keep the loss from cancelling this task, which gets `Lost` and may have to clean up."""
         if self._hold.state is LOST:
             self._hold.informed += (id(asyncio.current_task()),)
+
+
+def _start_under_lock[T](hold: Hold, work: Awaitable[T]) -> asyncio.Task[T]:
+    """Await `work` in a task that postpones the release of a hold, and performs it if it is due."""
+    has_begun = False
+
+    async def work_under_lock() -> T:
+        nonlocal has_begun
+        has_begun = True
+        own = asyncio.current_task()
+        shielded[own] = hold
+        try:
+            return await work
+        finally:
+            del shielded[own]
+            if hold.leave_thread():
+                await release_async(hold, hold.begin_release())
+
+    def leave_unless_begun(_task: object) -> None:
+        # A loop that shuts down cancels all tasks, and some before their first step.
+        if not has_begun:
+            _close(work)
+            if hold.leave_thread():
+                release(hold)
+
+    try:
+        asyncio.get_running_loop()  # without one, no task would end the postponement
+        hold.enter_thread()
+    except BaseException:
+        _close(work)
+        raise
+
+    task = start_task(work_under_lock())
+    task.add_done_callback(leave_unless_begun)
+    return task
+
+
+def _close(work: Awaitable[object]) -> None:
+    """Spare a coroutine that will never run the warning that it was not awaited."""
+    if isinstance(work, Coroutine):
+        work.close()
 
 
 def _min_left_seconds(min_left: Duration) -> float:

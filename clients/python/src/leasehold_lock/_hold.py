@@ -40,8 +40,11 @@ _NO_LIMIT = 365 * 86_400.0
 _holds: set[Hold] = set()
 """Keeps every hold alive until its release, so that garbage collection cannot end it (rule 6)."""
 
-_tasks: set[asyncio.Task[object]] = set()
+_tasks: set[asyncio.Task[Any]] = set()
 """The tasks of `start_task`. asyncio itself keeps only weak references to tasks."""
+
+shielded: dict[object, Hold] = {}
+"""The hold that each running task of `shield` keeps."""
 
 
 class Hold(Lease):
@@ -54,6 +57,8 @@ class Hold(Lease):
     min_hold = 0.0
     cooldown_end = 0.0
     is_downgraded = is_detached = False
+    reentrant_kind: Message | None = None
+    """The kind of its lock, if that is re-entrant."""
     is_resuming = False
     """Whether it is a `resume` whose block has not begun, so that its ticket must stay valid."""
     finishes_job = False
@@ -64,7 +69,7 @@ class Hold(Lease):
     ending: Call | None = None
     """The `release` or `detach` that was sent."""
     threads = 0
-    """How many calls of `to_thread`, and tasks that a decorated function has started, run."""
+    """How many calls of `to_thread` and `shield`, and tasks of a decorated function, run."""
     transactions = 0
     """How many open transactions of Django have written under it."""
     is_release_due = False
@@ -306,7 +311,9 @@ class Hold(Lease):
         """Postpone every release until `leave_thread`. Raise `Lost` if it is too late for that."""
         is_live = self.is_live()
         with self.connection.mutex:
-            if not is_live or self.state is not HELD or self.is_release_due:
+            # Shielded work goes on after its block has ended, and may still need a thread.
+            is_over = self.is_release_due and self not in shielded.copy().values()
+            if not is_live or self.state is not HELD or is_over:
                 raise self.error()
             self.threads += 1
 
@@ -447,7 +454,7 @@ def holds_of_loop(loop: asyncio.AbstractEventLoop) -> list[Hold]:
     ]
 
 
-def start_task(work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
+def start_task[T](work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """Run a coroutine to its end, even if nothing else refers to its task."""
     task = asyncio.create_task(work)
     _tasks.add(task)

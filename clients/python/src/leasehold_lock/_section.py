@@ -25,7 +25,7 @@ from itertools import count, pairwise, takewhile
 from types import AsyncGeneratorType, CoroutineType, FrameType, FunctionType, MethodType
 from typing import Any, cast
 
-from ._hold import Hold
+from ._hold import Hold, shielded
 from ._protocol import log
 
 Task = asyncio.Task[Any]
@@ -241,7 +241,7 @@ class Section:
             self._cancelled_before = task.cancelling() if task else 0
 
         # A task in `informed` has already got `Lost`, and may be cleaning up.
-        if task and id(task) not in self.hold.informed:
+        if task and id(task) not in self.hold.informed and shielded.get(task) is not self.hold:
             self._cancelled = weakref.ref(task)
             task.cancel()
 
