@@ -16,7 +16,7 @@ async def pay(order: int) -> dict[str, int]:
     try:
         async with locks.lock(f"order:{order}:pay", timeout=2) as held:
             # Begin your transaction with `await held.fence(connection)`, and run it in
-            # asyncio.shield. Record the order in it, since a retry may follow its commit.
+            # held.shield. Record the order in it, since a retry may follow its commit.
             return {"order": order, "token": held.token}
     except leasehold_lock.Busy as error:
         raise HTTPException(409, "the order is being paid") from error

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import importlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
@@ -45,7 +44,7 @@ class Asyncpg:
                 await withdraw(connection)
 
         async with locks.lock("account:7") as held:
-            await asyncio.shield(transact(held))  # a loss must not cancel the commit
+            await held.shield(transact(held))  # a loss must not cancel the commit
 
     async def pay(self, locks: Locks, order: int) -> None:
         await self.example(locks, lambda connection: pay(connection, order))

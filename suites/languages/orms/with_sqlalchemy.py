@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import suppress
 from typing import Any
 
@@ -99,7 +98,7 @@ class WithAsyncSession:
                 account.balance -= 10
 
         async with locks.lock("account:7") as held:
-            await asyncio.shield(withdraw(held))  # a loss must not cancel the commit
+            await held.shield(withdraw(held))  # a loss must not cancel the commit
 
     async def outside(self, locks: Locks) -> None:
         engine = self.engine.execution_options(isolation_level="AUTOCOMMIT")
