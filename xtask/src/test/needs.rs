@@ -83,7 +83,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         "clouds" => &[&CLOUD_STORES, &[Faketime]],
 
         "credentials" | "fallback" | "floods" | "records" | "rivals" | "slow_names" | "top"
-        | "urls" => &[&DEBIAN_STORES],
+        | "urls" | "waiting_tasks" => &[&DEBIAN_STORES],
         "ageing" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Faketime]],
         "tls" => &[&DEBIAN_STORES, &[Openssl]],
         "tls_renewal" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Nginx, Openssl]],

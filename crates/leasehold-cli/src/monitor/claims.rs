@@ -114,6 +114,7 @@ impl TrackedClaim {
         claim.info.since = info.since;
         claim.info.lease_left = info.lease_left;
         claim.info.state = info.state;
+        claim.info.stored_task_count = info.stored_task_count;
 
         // Times that differ only by the jitter of the polls keep their earlier values.
         if info.since.is_some() && began > claim.began + MAX_POLL_JITTER {

@@ -53,6 +53,13 @@ impl LockTracker {
         self.holds.is_empty() && self.waits.is_empty()
     }
 
+    /// Counts the claims that wait, and the tasks behind all claims.
+    pub fn waiter_count(&self) -> usize {
+        let claims = self.holds.iter().chain(&self.waits);
+        let tasks = claims.map(|claim| claim.info.waiting_tasks());
+        self.waits.len() + tasks.sum::<usize>()
+    }
+
     /// Returns true if its number of waiters is only a lower bound.
     pub fn is_overloaded(&self) -> bool {
         self.overloaded_until.is_some()

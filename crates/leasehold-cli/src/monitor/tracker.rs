@@ -201,13 +201,16 @@ impl Tracker {
         reported.map(|(resource, _)| resource)
     }
 
-    /// Returns how many locks are held or in cooldown, and how many claims wait.
+    /// Returns how many locks are held or in cooldown, and the number of their waiters.
     pub fn totals(&self) -> (usize, usize) {
         let held = self
             .locks()
             .filter(|(_, lock)| !lock.holds.is_empty())
             .count();
-        (held, self.locks().map(|(_, lock)| lock.waits.len()).sum())
+        (
+            held,
+            self.locks().map(|(_, lock)| lock.waiter_count()).sum(),
+        )
     }
 
     /// Returns true if the total number of waiters is only a lower bound.

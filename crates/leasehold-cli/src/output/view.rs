@@ -5,6 +5,7 @@ use leasehold::engine::{ClaimInfo, ClaimState, ClientInfo, Inspection};
 use leasehold::internal::text::format_duration;
 use serde::Serialize;
 use std::fmt::Write;
+use std::num::NonZero;
 use std::slice::from_ref;
 use std::time::{Duration, SystemTime};
 use unicode_width::UnicodeWidthStr;
@@ -45,6 +46,9 @@ pub struct ClaimView {
     program: Option<String>,
     label: Option<String>,
     permits: Option<u32>,
+    /// Present only if more tasks of its client wait behind it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waiting_tasks: Option<NonZero<usize>>,
 }
 
 impl From<&Inspection> for LockView {
@@ -76,6 +80,7 @@ impl From<&ClaimInfo> for ClaimView {
             program: client.map(|client| client.program.clone()),
             label: client.and_then(|client| client.label.clone()),
             permits: info.permits,
+            waiting_tasks: NonZero::new(info.waiting_tasks()),
         }
     }
 }
@@ -87,7 +92,7 @@ pub fn millis(duration: Duration) -> u64 {
 
 /// Returns one line about the holder, for a command that waits.
 pub fn holder_text(lock: &Inspection) -> String {
-    let waiters = match lock.waiters.len() {
+    let waiters = match lock.waiter_count() {
         // A single waiter is usually the command itself.
         0 | 1 => String::new(),
         _ => format!(", {} waiting", waiter_count(lock)),
@@ -120,7 +125,7 @@ pub fn holder_text(lock: &Inspection) -> String {
 /// Formats the number of waiters, as a lower bound if the store has not listed them all.
 pub fn waiter_count(lock: &Inspection) -> String {
     let sign = if lock.has_more_waiters { "≥" } else { "" };
-    format!("{sign}{}", lock.waiters.len())
+    format!("{sign}{}", lock.waiter_count())
 }
 
 /// Returns the note for an overloaded lock. It belongs on stderr, since scripts parse the tables.
@@ -229,7 +234,7 @@ pub fn inspect_table(lock: &Inspection) -> String {
     for (role, info) in holders.chain(lock.waiters.iter().map(|info| ("waits", info))) {
         rows.push([
             role.into(),
-            client_text(info),
+            client_text(info) + &tasks_text(info),
             info.since.map_or("-".into(), format_duration),
             lease_left_text(info),
             info.token.map_or("-".into(), |token| token.to_string()),
@@ -247,6 +252,15 @@ pub fn inspect_table(lock: &Inspection) -> String {
         text += "More waiters follow: only the front of the queue is shown.\n";
     }
     text
+}
+
+/// Describes the tasks behind a claim, as a suffix for its client.
+fn tasks_text(info: &ClaimInfo) -> String {
+    match info.waiting_tasks() {
+        0 => String::new(),
+        1 => " [+1 waiting task]".into(),
+        count => format!(" [+{count} waiting tasks]"),
+    }
 }
 
 /// Returns the output of `inspect` for a pool with waiters: its taken members, and then its queue.
@@ -529,6 +543,19 @@ mod tests {
         assert!(json.ends_with(",\"more_waiters\":true}"), "{json}");
         assert!(list_table(from_ref(&lock)).ends_with("  ≥1\n"));
         assert!(inspect_table(&lock).contains("\nMore waiters follow"));
+    }
+
+    #[test]
+    fn tasks_count_only_behind_a_live_claim() {
+        let mut lock = lock();
+        lock.holders[0].stored_task_count = 30;
+
+        let counts = [ClaimState::Live, ClaimState::Cooldown, ClaimState::Detached].map(|state| {
+            lock.holders[0].state = state;
+            waiter_count(&lock)
+        });
+
+        assert_eq!(counts, ["31", "1", "1"]);
     }
 
     #[test]

@@ -87,3 +87,4 @@ mod url_file;
 mod verify;
 #[cfg(feature = "_servers")]
 mod verify_restarts;
+mod waiting_tasks;

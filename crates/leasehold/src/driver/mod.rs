@@ -23,6 +23,7 @@ mod resume;
 mod retries;
 mod slots;
 mod timers;
+mod waiting_tasks;
 mod waits;
 mod wake;
 mod watch;

@@ -7,6 +7,7 @@
 
 use super::Reply;
 use super::overload_marks::OverloadMarks;
+use super::task_counts::TaskCounts;
 use super::usage::UsageCounter;
 use leasehold_core::{ClaimId, Grant, ReqNo, ResourceName};
 use std::cell::RefCell;
@@ -106,6 +107,7 @@ pub enum Symptom {
 pub(crate) struct Monitoring {
     pub(crate) usage: UsageCounter,
     pub(crate) overload_marks: OverloadMarks,
+    pub(crate) task_counts: TaskCounts,
     /// How many locks the latest `Client::list` has read, and the total.
     pub(crate) list_progress: Mutex<(usize, usize)>,
 }
@@ -129,7 +131,7 @@ impl EventSender {
         EventSender { monitoring, ..self }
     }
 
-    pub(crate) fn monitoring(&self) -> &Monitoring {
+    pub(crate) fn monitoring(&self) -> &Arc<Monitoring> {
         &self.monitoring
     }
 

@@ -179,6 +179,9 @@ pub(crate) struct StoredClient {
     client_info: ClientInfo,
     #[serde(default)]
     labels: HashMap<String, String>,
+    /// The [counts](super::task_counts) of the tasks behind its claims.
+    #[serde(default)]
+    waiting_tasks: HashMap<String, u32>,
     /// The [mark](super::overload_marks) in a lock's record.
     #[serde(default)]
     overloaded: bool,
@@ -204,6 +207,11 @@ impl StoredClient {
                 .overloaded_locks
                 .iter()
                 .any(|name| name == resource.as_str())
+    }
+
+    pub(crate) fn waiting_tasks(&self, claim: ClaimId) -> u32 {
+        let count = self.waiting_tasks.get(&format!("{:016x}", claim.serial()));
+        count.copied().unwrap_or(0)
     }
 
     /// Returns the client info, with the claim's own label if it has one.

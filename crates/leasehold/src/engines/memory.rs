@@ -453,7 +453,15 @@ impl State {
                     }
                 });
 
-        ClaimInfo::new(view, info)
+        let client = self.clients.get(&view.claim.client());
+        let count = client.and_then(|client| {
+            let counts = &client.events.as_ref()?.monitoring().task_counts;
+            counts.get(resource.as_str(), view.claim)
+        });
+        ClaimInfo {
+            stored_task_count: count.unwrap_or(0),
+            ..ClaimInfo::new(view, info)
+        }
     }
 }
 

@@ -5,6 +5,7 @@ use crate::output::stderr::printable;
 use crate::output::view::millis;
 use leasehold::ClaimState;
 use serde::{Deserialize, Serialize};
+use std::num::NonZero;
 
 /// A hold or a wait, ongoing or ended. Times are Unix milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +47,9 @@ pub struct ClaimBar {
     /// The stored value, if another program's key holds the lock.
     #[serde(skip_serializing_if = "Option::is_none")]
     foreign: Option<String>,
+    /// How many more tasks of its client wait behind an ongoing claim.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waiting_tasks: Option<NonZero<usize>>,
 }
 
 impl ClaimBar {
@@ -71,6 +75,7 @@ impl ClaimBar {
             program: client.map(|client| client.program.clone()),
             label: client.and_then(|client| client.label.clone()),
             foreign: info.foreign.clone(),
+            waiting_tasks: NonZero::new(info.waiting_tasks()),
         }
     }
 
@@ -80,6 +85,7 @@ impl ClaimBar {
         let mut bar = ClaimBar {
             to,
             is_overdue: false,
+            waiting_tasks: None,
             ..ClaimBar::new(ended.role, &ended.claim)
         };
         bar.set_ending(ended.ending);

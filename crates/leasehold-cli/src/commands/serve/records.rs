@@ -242,11 +242,13 @@ impl Records {
     }
 
     /// Counts the waiters that are known not to be standbys: all of them if the lock is usually
-    /// held briefly, and otherwise those whose client has published a `Notice::Blocked`.
+    /// held briefly, and otherwise those whose client has published a `Notice::Blocked`. The tasks
+    /// behind a claim are judged like it, since the candidates of one process may share a claim.
     pub fn count_blocked<'w>(
         &self,
         name: &str,
-        waiters: impl Iterator<Item = &'w ClaimInfo>,
+        holders: impl IntoIterator<Item = &'w ClaimInfo>,
+        waiters: impl IntoIterator<Item = &'w ClaimInfo>,
     ) -> usize {
         let is_brief = self
             .p99_hold_time(name, MIN_BRIEF_HOLDS)
@@ -257,9 +259,15 @@ impl Records {
             .and_then(|name| self.tracker.lock(&name));
         let is_pool = lock.is_some_and(|lock| lock.pool_size.is_some());
 
-        waiters
-            .filter(|waiter| is_brief || is_pool || self.detector.is_blocked(waiter))
-            .count()
+        let holders = holders.into_iter().map(|hold| (hold, hold.waiting_tasks()));
+        let waiters = waiters
+            .into_iter()
+            .map(|wait| (wait, 1 + wait.waiting_tasks()));
+        holders
+            .chain(waiters)
+            .filter(|(claim, _)| is_brief || is_pool || self.detector.is_blocked(claim))
+            .map(|(_, count)| count)
+            .sum()
     }
 
     /// Returns [`SavedState::open_holds`] for a history file.
@@ -460,17 +468,20 @@ impl Records {
             // The candidates of an election wait for as long as its leader is healthy. So if a
             // mutex has waiters and none is blocked, neither a long queue nor a long hold is an
             // incident.
-            let may_stand_by = !lock.waits.is_empty()
-                && is_mutex
-                && self.count_blocked(name, lock.waits.iter().map(|wait| &wait.info)) == 0;
+            let may_be_election = || {
+                let holders = lock.holds.iter().map(|hold| &hold.info);
+                let waiters = lock.waits.iter().map(|wait| &wait.info);
+                is_mutex && self.count_blocked(name, holders, waiters) == 0
+            };
+            let may_stand_by = !lock.waits.is_empty() && may_be_election();
             if lock.is_overloaded() && !may_stand_by {
                 let text = "overloaded: more requests wait than the queue shows".into();
                 add(IncidentKind::ManyWait, now, text);
-            } else if lock.waits.len() >= MIN_LONG_QUEUE && !may_stand_by {
+            } else if lock.waiter_count() >= MIN_LONG_QUEUE && !may_be_election() {
                 add(
                     IncidentKind::ManyWait,
-                    lock.waits[0].began,
-                    format!("{} waiters", lock.waits.len()),
+                    lock.waits.first().map_or(now, |wait| wait.began),
+                    format!("{} waiters", lock.waiter_count()),
                 );
             }
 
@@ -648,6 +659,21 @@ mod tests {
         assert_eq!(
             incidents(&records(&polls)),
             [(IncidentKind::ManyWait, false)]
+        );
+    }
+
+    #[test]
+    fn tasks_behind_a_holder_are_a_long_queue_unless_they_may_be_standbys() {
+        let poll = |at| {
+            let mut locks = lock(Some(at), 0);
+            locks[0].holders[0].stored_task_count = 10;
+            (at, locks)
+        };
+
+        assert_eq!(incidents(&records(&[poll(1), poll(2)])), []);
+        assert_eq!(
+            incidents(&records(&Vec::from_iter((1..=21).map(poll)))),
+            [(IncidentKind::ManyWait, true)]
         );
     }
 

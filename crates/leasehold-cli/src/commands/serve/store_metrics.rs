@@ -77,8 +77,9 @@ pub fn to_text(scrape: Scrape, records: &Records, max: usize, now: Duration) -> 
         record_deadlocks(records, max);
 
         // If there are too many locks, those with waiters matter more.
-        locks
-            .sort_by_cached_key(|lock| Reverse((is_overloaded(lock, records), lock.waiters.len())));
+        locks.sort_by_cached_key(|lock| {
+            Reverse((is_overloaded(lock, records), lock.waiter_count()))
+        });
         locks.truncate(max);
 
         // A busy lock may be free at this moment, and so missing from the listing. Add it, so that
@@ -167,7 +168,7 @@ fn record_deadlocks(records: &Records, max: usize) {
 /// Records what only the polls know about a lock. A waiter is *blocked* if it is known not to be a
 /// *standby*, such as a candidate of an election, for which a long wait is normal.
 fn record_lock_history(lock: &Inspection, labels: &[Label], records: &Records) {
-    let blocked = records.count_blocked(lock.resource.as_str(), lock.waiters.iter());
+    let blocked = records.count_blocked(lock.resource.as_str(), &lock.holders, &lock.waiters);
     let help = "Waiters that are known to be blocked; the others may be standbys";
     set_gauge(
         "leasehold_resource_blocked_waiters",
@@ -201,7 +202,7 @@ fn record_lock_history(lock: &Inspection, labels: &[Label], records: &Records) {
 fn record_totals(locks: &[Inspection], max: usize) {
     let set = |metric, help, count: usize| set_gauge(metric, help, &[], count as f64);
     let holders = locks.iter().map(|lock| lock.holders.len()).sum();
-    let waiters = locks.iter().map(|lock| lock.waiters.len()).sum();
+    let waiters = locks.iter().map(Inspection::waiter_count).sum();
 
     set(
         "leasehold_store_resources",
@@ -219,12 +220,10 @@ fn record_totals(locks: &[Inspection], max: usize) {
     );
 }
 
-fn record_lock(
-    Inspection {
+fn record_lock(lock: &Inspection, labels: &[Label]) {
+    let Inspection {
         holders, waiters, ..
-    }: &Inspection,
-    labels: &[Label],
-) {
+    } = lock;
     let set = |metric, help, count: usize| set_gauge(metric, help, labels, count as f64);
     set(
         "leasehold_resource_held",
@@ -233,8 +232,8 @@ fn record_lock(
     );
     set(
         "leasehold_resource_waiters",
-        "Queue length; an overloaded lock has more waiters",
-        waiters.len(),
+        "Waiting claims, and tasks behind any claim; an overloaded lock has more",
+        lock.waiter_count(),
     );
 
     let set_max = |metric, help, claims: &[ClaimInfo], field: fn(&ClaimInfo) -> _| {

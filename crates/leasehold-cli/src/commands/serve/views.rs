@@ -213,7 +213,7 @@ fn lower_bound<S: Serializer>(rate: &f64, serializer: S) -> Result<S::Ok, S::Err
 /// Returns a key that sorts ascending, so values that come highest first are subtracted from the
 /// maximum. The default order is by the most severe incident, then by the number of waiters.
 fn sort_key(lock: &LockTracker, incident: Option<IncidentKind>, sort: &str) -> [u64; 2] {
-    let waiting = u64::MAX - lock.waits.len() as u64;
+    let waiting = u64::MAX - lock.waiter_count() as u64;
     match sort {
         "name" => [0, 0],
         "held" => [
@@ -249,7 +249,7 @@ impl<'r> LockRow<'r> {
             held: lock.holds.len(),
             in_cooldown: lock.cooldowns(),
             waiters: bars(ClaimRole::Waits, &lock.waits),
-            waiting: lock.waits.len(),
+            waiting: lock.waiter_count(),
             overloaded: lock.is_overloaded(),
             hand_offs: lock.rate,
             lost: lock.losses,

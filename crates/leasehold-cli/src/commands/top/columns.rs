@@ -95,7 +95,6 @@ impl Cells {
     /// Formats a row.
     pub fn new(row: &Row) -> Cells {
         let holders = &row.lock.holders;
-        let waiters = &row.lock.waiters;
         let active: Vec<&ClaimInfo> = holders
             .iter()
             .filter(|holder| holder.state != ClaimState::Cooldown)
@@ -145,7 +144,7 @@ impl Cells {
         let is_revoked = holder.is_some_and(|holder| holder.state == ClaimState::Revoked);
         let style = if is_revoked || row.losses > 0 {
             TextKind::Alert
-        } else if waiters.is_empty() && !row.lock.has_more_waiters {
+        } else if row.lock.waiter_count() == 0 && !row.lock.has_more_waiters {
             TextKind::Plain
         } else {
             TextKind::Warning

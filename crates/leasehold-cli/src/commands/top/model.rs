@@ -395,7 +395,7 @@ impl Sort {
         match self {
             Sort::Name => a.lock.resource.cmp(&b.lock.resource),
             Sort::Age => age(b).cmp(&age(a)),
-            Sort::Waiters => b.lock.waiters.len().cmp(&a.lock.waiters.len()),
+            Sort::Waiters => b.lock.waiter_count().cmp(&a.lock.waiter_count()),
             Sort::HandOffs => b.hand_offs.total_cmp(&a.hand_offs),
         }
     }

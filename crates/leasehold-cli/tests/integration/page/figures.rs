@@ -237,6 +237,35 @@ fn healthy_workload_raises_no_alert_in_ten_minutes() {
 }
 
 #[test]
+fn tasks_behind_a_hung_hold_of_a_busy_lock_are_blocked_waiters() {
+    let env = TestEnv::new();
+    let serve = start_serve(&env);
+    let mut agent = Agent::start(&env.dir, &env.redis.url());
+    let request = json!({"name": "stock", "ttl_ms": 6_000});
+    for _ in 0..30 {
+        let grant = agent.acquire(request.clone());
+        agent.release(&grant);
+    }
+
+    agent.acquire(request.clone());
+    for _ in 0..12 {
+        agent.send("acquire", request.clone());
+    }
+
+    wait_for("the blocked waiters", || {
+        let metrics = serve.metrics();
+        let blocked = metrics.for_lock("leasehold_resource_blocked_waiters", "stock");
+        (blocked == Some(12.0)).then_some(())
+    });
+    let mut browser = open_dashboard(&env, &serve);
+    browser.expect(&["Long queue", "12 waiters"]);
+    browser.open(&format!("http://{}/#lock=stock", serve.address));
+    browser.expect_in("#figures", &["Waiters 12"]);
+    browser.expect_in("#claims", &["Held", "+12 waiting tasks"]);
+    assert_eq!(browser.errors, Vec::<String>::new());
+}
+
+#[test]
 fn cooldown_is_not_shown_as_held() {
     let env = TestEnv::new();
     let serve = env.serve(&[]);

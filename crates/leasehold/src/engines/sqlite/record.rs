@@ -15,6 +15,7 @@ use super::origin::{LocalClient, Remaining, RowOrigin};
 use super::rows::{HolderRow, Rows, WaiterRow, instant_nanos, to_duration, to_instant, to_nanos};
 use super::window::QueueWindow;
 use crate::engine::labels::Labels;
+use crate::engine::task_counts::TaskCounts;
 use crate::engine::{Operation, Reply, Request};
 use leasehold_core::table::{
     HoldEntry, HoldState, Outcome, QueueEntry, Record, RecordRequest, Tokens,
@@ -61,6 +62,7 @@ pub(super) struct Transaction<'c> {
     /// This client's description as JSON, which is stored in the rows of its claims.
     pub(super) client_info: &'c str,
     pub(super) labels: &'c Labels,
+    pub(super) task_counts: &'c TaskCounts,
 }
 
 /// The rows of a lock, and the record built from them in the same order.
@@ -205,6 +207,9 @@ impl Transaction<'_> {
                 };
                 self.rows
                     .update_holder(&self.updated_holder(row, new, capacity))?;
+                if let Some(info) = self.counted_info(lock, row.claim) {
+                    self.rows.describe_holder(row, &info)?;
+                }
             }
         }
 
@@ -312,6 +317,9 @@ impl Transaction<'_> {
                     row.arrival,
                     requested_permits(new.claim, requests),
                 ))?;
+                if let Some(info) = self.counted_info(lock, row.claim) {
+                    self.rows.describe_waiter(row, &info)?;
+                }
             }
         }
 
@@ -354,9 +362,19 @@ impl Transaction<'_> {
     }
 
     fn client_info_for(&self, lock: &LockRows<'_>, claim: ClaimId) -> String {
-        self.labels
+        let info = self
+            .labels
             .append_for_claim(lock.resource, claim, self.client_info)
-            .unwrap_or_else(|| self.client_info.into())
+            .unwrap_or_else(|| self.client_info.into());
+        self.task_counts
+            .append_for_resource(lock.resource, &info)
+            .unwrap_or(info)
+    }
+
+    /// Returns the client info of a claim of this client, if a count of tasks may have changed it.
+    fn counted_info(&self, lock: &LockRows<'_>, claim: ClaimId) -> Option<String> {
+        self.task_counts.get(lock.resource, claim)?;
+        Some(self.client_info_for(lock, claim))
     }
 }
 

@@ -256,6 +256,14 @@ impl Rows<'_> {
         self.run(include_str!("sql/update_holder.sql"), values)
     }
 
+    pub(super) fn describe_holder(self, row: &HolderRow, client_info: &str) -> Result<()> {
+        let about = row.origin.with_clock_note(client_info);
+        self.run(
+            include_str!("sql/describe_holder.sql"),
+            params![row.resource, row.rank.as_i64(), about],
+        )
+    }
+
     pub(super) fn delete_holder(self, row: &HolderRow) -> Result<()> {
         self.run(
             include_str!("sql/delete_holder.sql"),
@@ -295,6 +303,14 @@ impl Rows<'_> {
             row.lock_delay
         ];
         self.run(include_str!("sql/update_waiter.sql"), values)
+    }
+
+    pub(super) fn describe_waiter(self, row: &WaiterRow, client_info: &str) -> Result<()> {
+        let about = row.origin.with_clock_note(client_info);
+        self.run(
+            include_str!("sql/describe_waiter.sql"),
+            params![row.resource, row.arrival, about],
+        )
     }
 
     pub(super) fn delete_waiter(self, row: &WaiterRow) -> Result<()> {

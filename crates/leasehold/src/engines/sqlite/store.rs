@@ -14,8 +14,8 @@ use super::reboot;
 use super::record::Transaction;
 use super::rows::Rows;
 use super::sweep::Sweep;
-use crate::engine::Context;
 use crate::engine::labels::Labels;
+use crate::engine::{Context, Monitoring};
 use crate::error::{Error, ErrorKind};
 use crate::runtime::system::files;
 use crate::runtime::{self, BootClock, Runtime};
@@ -24,6 +24,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags, Result as SqlResult};
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// "Lshd": distinguishes a lock database from any other SQLite file.
@@ -49,6 +50,7 @@ pub(super) struct Store {
     boot: BootClock,
     client_info: String,
     labels: Labels,
+    monitoring: Arc<Monitoring>,
     /// Removes expired rows of all locks, as part of this client's write transactions.
     sweep: Sweep,
     database: Option<OpenDatabase>,
@@ -97,6 +99,7 @@ impl Store {
             boot,
             client_info,
             labels: context.labels.clone(),
+            monitoring: Arc::clone(context.events.monitoring()),
             sweep: Sweep::default(),
             database: None,
             replaced: false,
@@ -129,6 +132,7 @@ impl Store {
         let sweep = &mut std::mem::take(&mut self.sweep);
         let client_info = self.client_info.clone();
         let labels = self.labels.clone();
+        let monitoring = Arc::clone(&self.monitoring);
 
         let result = self.transact(TransactionMode::Write, back_off, &mut |rows, local| {
             sweep.run(rows, local)?;
@@ -138,6 +142,7 @@ impl Store {
                 wall_micros,
                 client_info: &client_info,
                 labels: &labels,
+                task_counts: &monitoring.task_counts,
             })
         });
 

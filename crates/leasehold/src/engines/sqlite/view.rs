@@ -133,18 +133,17 @@ fn holder_info(row: &HolderRow, local: LocalClient<'_>) -> Option<ClaimInfo> {
         HoldState::Detached => ClaimState::Detached,
     };
 
-    Some(ClaimInfo {
+    let info = ClaimInfo {
         claim: Some(row.claim),
         permits: Some(row.permits),
         token: Some(row.token),
         // The age of a row from before a reboot is unknown, since its times are of another clock.
         since: row.origin.elapsed_since(row.since, local).map(to_duration),
         lease_left: Some(to_duration(remaining.nanos())),
-        client_info: StoredClient::from_json(row.client_info.as_bytes())
-            .map(|client| client.info_for_claim(row.claim)),
         state,
         ..ClaimInfo::default()
-    })
+    };
+    Some(info.with_client(StoredClient::from_json(row.client_info.as_bytes()).as_ref()))
 }
 
 fn waiter_info(row: &WaiterRow, local: LocalClient<'_>) -> Option<ClaimInfo> {
@@ -153,13 +152,12 @@ fn waiter_info(row: &WaiterRow, local: LocalClient<'_>) -> Option<ClaimInfo> {
         return None;
     }
 
-    Some(ClaimInfo {
+    let info = ClaimInfo {
         claim: Some(row.claim),
         permits: Some(row.permits),
         since: row.origin.elapsed_since(row.since, local).map(to_duration),
         lease_left: Some(to_duration(remaining.nanos())),
-        client_info: StoredClient::from_json(row.client_info.as_bytes())
-            .map(|client| client.info_for_claim(row.claim)),
         ..ClaimInfo::default()
-    })
+    };
+    Some(info.with_client(StoredClient::from_json(row.client_info.as_bytes()).as_ref()))
 }

@@ -1,7 +1,7 @@
 // The view of one lock: its figures, its events, its holders and its waiters.
 
 import { deadlockCard, eventItem } from "./events.js";
-import { atMost, badge, cell, count, find, lockKind, lockLink, make, permits, printable, process, rate, span, stateBadge, ticking, tile, update, waiterCount } from "./show.js";
+import { atMost, badge, cell, count, find, lockKind, lockLink, make, permits, printable, process, rate, span, stateBadge, tasksText, ticking, tile, update, waiterCount } from "./show.js";
 
 /** @typedef {import("./show.js").Bar} Bar */
 /** @typedef {{count: number, median: number, p99: number}} Usual */
@@ -86,9 +86,11 @@ export function showLock(view, moment) {
   find("own-events-card", HTMLElement).hidden = view.troubles.length === 0;
   const claims = [...view.holders, ...view.waiters].map((bar, at) => {
     const row = make("tr");
+    const who = process(bar);
+    who.append(tasksText(bar));
     row.append(
       cell("", bar.role === "holds" ? stateBadge(bar) : badge(`Waiting #${at - view.holders.length + 1}`, "amber")),
-      cell("", process(bar)),
+      cell("", who),
       cell("For", ticking("since", bar.from), "number"),
       cell("Lease left", bar.role === "holds" ? ticking("until", bar.to) : "", "number"),
       cell("Token", bar.token ?? "", "number"),

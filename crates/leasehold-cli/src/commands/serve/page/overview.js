@@ -1,7 +1,7 @@
 // The overview: tiles, deadlocks, events and the table of all locks.
 
 import { deadlockCard, eventItems, problemBadge } from "./events.js";
-import { badge, cell, count, find, lockKind, lockLink, make, printable, process, processText, rate, stateBadge, ticking, tile, update, waiterCount } from "./show.js";
+import { badge, cell, count, find, lockKind, lockLink, make, printable, process, processText, rate, stateBadge, tasksText, ticking, tile, update, waiterCount } from "./show.js";
 
 /** @typedef {import("./show.js").Bar} Bar */
 /** @typedef {import("./show.js").Rate} Rate */
@@ -94,7 +94,8 @@ function lockRow(view) {
   const state = cell("", first || view.pool_size === null ? stateBadge(first) : badge("Waiting", "amber"), "badges");
   if (view.trouble) state.append(" ", problemBadge(view.trouble));
   const waiters = cell("Waiters", view.waiting || view.overloaded ? waiterCount(view) : "", "number");
-  waiters.title = view.waiters.map(processText).join("\n");
+  const waiting = [...view.holders.filter((bar) => bar.waiting_tasks), ...view.waiters];
+  waiters.title = waiting.map((bar) => processText(bar) + tasksText(bar)).join("\n");
   const kind = cell("", "", "badges");
   kind.append(...lockKind(view));
   const row = make("tr");

@@ -7,7 +7,7 @@
  * @typedef {{role: "holds" | "waits", from: number, to?: number, end?: "released" | "lost" | "revoked" | "unknown" | "granted" | "gone",
  *   cause?: "expired" | "outage" | "data_loss" | "crashed" | "timed_out" | "terminated" | "reported",
  *   state: string, claim?: string, token?: string, permits?: number, host?: string, pid?: number, program?: string,
- *   label?: string, foreign?: string, is_overdue?: boolean}} Bar
+ *   label?: string, foreign?: string, is_overdue?: boolean, waiting_tasks?: number}} Bar
  */
 /** @typedef {{per_second: number, is_least: boolean}} Rate */
 /** @typedef {"blue" | "green" | "amber" | "red" | "violet" | "gray"} Tone */
@@ -169,6 +169,14 @@ function processParts(bar) {
 /** @param {Bar} bar */
 export function processText(bar) {
   return printable(processParts(bar).join(" · "));
+}
+
+/**
+ * Describes the tasks that wait behind a claim, as a suffix for its process.
+ * @param {Bar} bar
+ */
+export function tasksText({ waiting_tasks: tasks }) {
+  return tasks ? ` +${count(tasks)} waiting ${tasks === 1 ? "task" : "tasks"}` : "";
 }
 
 /** @param {Bar} bar */

@@ -7,8 +7,8 @@ use super::stored::Stored;
 use crate::engine::labels::StoredClient;
 use crate::engine::{ClaimInfo, ClientInfo, Inspection};
 use crate::error::Error;
-use leasehold_core::table::{Record, TextError};
-use leasehold_core::{Blocker, ClaimId, Instant, ResourceName};
+use leasehold_core::table::{ClaimView, Record, TextError};
+use leasehold_core::{Blocker, Instant, ResourceName};
 use std::collections::BTreeMap;
 
 /// The line of each client, by client id.
@@ -125,26 +125,16 @@ pub(crate) fn inspect(resource: ResourceName, stored: &Stored) -> Result<Inspect
         .iter()
         .filter_map(|(id, line)| Some((*id, stored_client(line)?)))
         .collect();
-    let info_of = |claim: ClaimId| {
-        clients
-            .get(&claim.client())
-            .map(|client| client.info_for_claim(claim))
+    let describe = |entry: &ClaimView| {
+        ClaimInfo::new(entry, None).with_client(clients.get(&entry.claim.client()))
     };
 
     let mut inspection = Inspection {
         permits: record.permits(),
         ..Inspection::free(resource)
     };
-    inspection.holders = view
-        .holders
-        .iter()
-        .map(|entry| ClaimInfo::new(entry, info_of(entry.claim)))
-        .collect();
-    inspection.waiters = view
-        .waiters
-        .iter()
-        .map(|entry| ClaimInfo::new(entry, info_of(entry.claim)))
-        .collect();
+    inspection.holders = view.holders.iter().map(describe).collect();
+    inspection.waiters = view.waiters.iter().map(describe).collect();
 
     let is_overloaded = inspection
         .live_clients()

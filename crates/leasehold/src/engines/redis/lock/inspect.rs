@@ -6,7 +6,7 @@
 use super::locks::{Locks, key_cmd};
 use super::permits;
 use crate::engine::labels::StoredClient;
-use crate::engine::{ClaimInfo, ClaimState, ClientInfo, Inspection, Usage};
+use crate::engine::{ClaimInfo, ClaimState, Inspection, Usage};
 use crate::engines::redis::transport::connection::Connection;
 use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::script::to_replies;
@@ -44,14 +44,6 @@ pub(crate) type Registries = HashMap<u64, Registry>;
 pub(crate) struct Registry {
     pub(crate) info: Option<StoredClient>,
     pub(crate) claims: HashMap<ClaimId, RegistryEntry>,
-}
-
-impl Registry {
-    pub(crate) fn client_info(&self, claim: ClaimId) -> Option<ClientInfo> {
-        self.info
-            .as_ref()
-            .map(|client| client.info_for_claim(claim))
-    }
 }
 
 /// A lock as a server has it.
@@ -193,10 +185,10 @@ fn unreachable_lock(
         let info = ClaimInfo {
             claim: Some(*claim),
             token: entry.token,
-            client_info: registry.client_info(*claim),
             state: ClaimState::Unreachable,
             ..ClaimInfo::default()
-        };
+        }
+        .with_client(registry.info.as_ref());
 
         if entry.state == HoldState::Waiting {
             lock.waiters.push(info);
@@ -545,7 +537,6 @@ pub(crate) fn claim_info(
         claim: Some(claim),
         token: entry.and_then(|entry| entry.token),
         since: entry.map(age),
-        client_info: registry.and_then(|registry| registry.client_info(claim)),
         state: if detached {
             ClaimState::Detached
         } else {
@@ -553,4 +544,5 @@ pub(crate) fn claim_info(
         },
         ..ClaimInfo::default()
     }
+    .with_client(registry.and_then(|registry| registry.info.as_ref()))
 }

@@ -124,12 +124,14 @@ pub(crate) enum SendKind {
 }
 
 impl Locks {
-    /// Returns the client info for the registry, with claim labels, overload marks and usage counts.
+    /// Returns the client info for the registry, with claim labels, task counts, overload marks and
+    /// usage counts.
     pub(crate) fn client_info(&self) -> String {
         let labelled = self.labels.append_all(&self.base_info);
         let info = labelled.unwrap_or_else(|| self.base_info.clone());
 
         let monitoring = self.events.monitoring();
+        let info = monitoring.task_counts.append_all(&info).unwrap_or(info);
         let marked = monitoring
             .overload_marks
             .append_all(&info, self.runtime.now());
