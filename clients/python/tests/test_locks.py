@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 import pickle
 import threading
@@ -13,7 +14,7 @@ import pytest
 
 import leasehold_lock
 from conformance.ports import free_port
-from conftest import LIMIT, Start
+from conftest import LIMIT, Start, eventually, redis_server
 from leasehold_lock import Busy, InvalidRequest, Lock, Locks, Lost, Unavailable
 
 
@@ -242,6 +243,27 @@ def test_a_store_that_is_down_is_a_connection_error(monkeypatch: pytest.MonkeyPa
     ):
         pass
     assert isinstance(caught.value, Unavailable)
+
+
+def test_a_candidate_waits_for_a_store_that_has_never_responded(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(leasehold_lock._flows, "FIRST_CONTACT_TIMEOUT", 0.3)
+    port = free_port()
+    election = leasehold_lock.connect(f"redis://127.0.0.1:{port}?recovery=off").election("a")
+
+    async def lead() -> int:
+        async with election.lead() as term:
+            return term.token
+
+    async def main() -> None:
+        candidate = asyncio.create_task(lead())
+        await asyncio.to_thread(eventually, lambda: "has never responded" in caplog.text)
+
+        with redis_server(tmp_path, port=port):
+            assert await asyncio.wait_for(candidate, LIMIT)
+
+    asyncio.run(main())
 
 
 def test_a_url_that_is_wrong_is_a_value_error() -> None:

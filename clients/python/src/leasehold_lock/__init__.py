@@ -29,7 +29,7 @@ from ._held import AsyncHeld, Held
 from ._listeners import Attempt, LockListener, add_listener, remove_listener
 from ._lock import DetachedLock, Lock, TryLock
 from ._locks import Locks, connect
-from ._options import Duration, OnLost, Terms
+from ._options import Defaults, Duration, OnLost, Terms
 
 __all__ = [
     "MYSQL_FENCE_TABLE",
@@ -39,6 +39,7 @@ __all__ = [
     "Busy",
     "ClaimInfo",
     "Database",
+    "Defaults",
     "DetachedLock",
     "Duration",
     "Election",

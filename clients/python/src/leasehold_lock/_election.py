@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Generator
+from typing import cast
 
 from . import _flows as flows
 from ._claims import ClaimInfo, LockInfo
+from ._errors import LockError
 from ._lock import Lock, Scope
-from ._options import Terms
+from ._options import Defaults, Terms
+from ._protocol import Message, log
 from ._tasks import run_async
 from ._threads import run
+
+_NOT_FOR_LEADERS = ("timeout", "max_hold", "min_hold", "silence", "reentrant")
+"""A client's defaults for short work. A candidate waits, and a leader leads, for days."""
 
 
 class Election:
@@ -33,7 +39,7 @@ class Election:
 
     def lead(self) -> Lock:
         """Wait until this process leads, for the length of a `with` or `async with`."""
-        return Lock(self._scope, self.name, {"name": self.name}, self._terms)
+        return Leadership(self._scope, self.name, {"name": self.name}, self._terms)
 
     def leader(self) -> ClaimInfo | None:
         """Return the present leader, if there is one."""
@@ -62,6 +68,27 @@ class Election:
                 yield _leader(await run_async(watch.next()))
         finally:
             watch.close()
+
+
+class Candidacy(flows.Acquisition):
+    """A candidate's wait. No caller is there to retry it, so it outlasts a store's first start."""
+
+    def _on_silent_store(self, error: LockError) -> None:
+        log.warning(
+            "the candidate for %r keeps waiting for a store that has never responded; "
+            "check the URL: %s",
+            *(self._name, error),
+        )
+
+
+class Leadership(Lock):
+    """The lock of an election."""
+
+    _acquisition = Candidacy
+
+    def _defaults(self, defaults: Defaults, kind: Message) -> Defaults:
+        kept = {key: value for key, value in defaults.items() if key not in _NOT_FOR_LEADERS}
+        return cast(Defaults, kept)
 
 
 def _leader(lock: LockInfo) -> ClaimInfo | None:

@@ -236,7 +236,7 @@ class Acquisition:
             yield call
 
     def _probe_store(self, call: Call) -> Flow[None]:
-        """Raise `Unavailable` if the wait is for the store. The request stays queued."""
+        """Find out whether the wait is for the store. The request stays queued."""
         if call.is_done or self._pool.has_seen_store:
             return
 
@@ -246,7 +246,10 @@ class Acquisition:
             self._pool.has_seen_store = True
         except LockError as error:
             if type(error) is Unavailable and not call.is_done:
-                raise
+                self._on_silent_store(error)
+
+    def _on_silent_store(self, error: LockError) -> None:
+        raise error
 
     def _is_grant(self, response: Message) -> bool:
         """Return whether the response is a grant. Also log its warnings."""

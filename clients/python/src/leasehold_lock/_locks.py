@@ -15,7 +15,7 @@ from ._election import Election
 from ._errors import InvalidRequest
 from ._lock import DetachedLock, Lock, Scope
 from ._members import unique_members, valid_count
-from ._options import Duration, Terms, fields
+from ._options import Defaults, Duration, Terms, fields
 from ._os import system
 from ._pool import Pool, own_agent
 from ._protocol import Message
@@ -29,10 +29,14 @@ class Locks:
     """The locks of one store. Threads, event loops and forked children may share it."""
 
     def __init__(
-        self, agent: Agent, hello: Message, credentials: CredentialProvider | None = None
+        self,
+        agent: Agent,
+        hello: Message,
+        credentials: CredentialProvider | None = None,
+        defaults: Defaults | None = None,
     ) -> None:
         self._pool = Pool(agent, hello, credentials)
-        self._scope = Scope(self._pool)
+        self._scope = Scope(self._pool, defaults or {})
 
     def lock(self, name: str, **terms: Unpack[Terms]) -> Lock:
         """Make a lock with one holder at a time."""
@@ -166,7 +170,8 @@ class Locks:
         self.close()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _again, (self._pool.agent.path, self._pool.hello, self._pool.credentials)
+        pool = self._pool
+        return _again, (pool.agent.path, pool.hello, pool.credentials, self._scope.defaults)
 
     def _send_request(self, verb: str, message: Message) -> Message:
         return run(flows.send_request(self._pool, self._pool.for_thread, verb, message))
@@ -179,6 +184,7 @@ def connect(
     label: str | None = None,
     agent: str | None = None,
     credentials: CredentialProvider | None = None,
+    **defaults: Unpack[Defaults],
 ) -> Locks:
     """Return the locks in the store that `url` names, such as redis://HOST.
 
@@ -191,7 +197,12 @@ def connect(
     `credentials` returns a password, or `(user, password)`, that replaces the URL's. A background
     thread calls it for each new connection to the store: use it for rotated passwords and IAM
     tokens.
+
+    All other arguments are defaults for the options of each lock, such as `timeout=30`. A lock
+    turns one off with `None`. An election takes none that limits its wait or its term, and
+    `resume` takes none at all.
     """
+    fields(defaults)  # rejects a mistake here, and not at the first lock
     if url and not _is_text(url):
         raise TypeError(f"url must be a URL string, got {type(url).__name__}{_redis_hint(url)}")
     if fallback and not _is_text(fallback):
@@ -209,6 +220,7 @@ def connect(
         agent and os.path.abspath(agent),
         {key: value for key, value in hello.items() if value},
         credentials,
+        defaults,
     )
 
 
@@ -234,10 +246,13 @@ def _redis_hint(value: object) -> str:
 
 
 def _again(
-    path: str | None, hello: Message, credentials: CredentialProvider | None = None
+    path: str | None,
+    hello: Message,
+    credentials: CredentialProvider | None = None,
+    defaults: Defaults | None = None,
 ) -> Locks:
     """Create a client from its settings, for `connect` and for unpickling."""
-    return Locks(Agent(path) if path else own_agent, hello, credentials)
+    return Locks(Agent(path) if path else own_agent, hello, credentials, defaults)
 
 
 def _absolute_url(url: str) -> str:

@@ -19,8 +19,8 @@ OnLost = Callable[[Lost], object] | Callable[[], object]
 """Is called once if a hold is lost, with the error if it takes an argument."""
 
 
-class Terms(TypedDict, total=False):
-    """The options of every lock."""
+class Defaults(TypedDict, total=False):
+    """The options that `connect()` takes for all its locks. Each lock can override them."""
 
     timeout: Duration | None
     """How long to wait for the lock; 0 does not wait. Default: no limit."""
@@ -51,10 +51,15 @@ class Terms(TypedDict, total=False):
       handle was released. Do not call `lock.release()` too, or `__exit__()` ends the caller's
       entry.
     """
-    label: str | None
-    """Free-form label, shown by `leasehold list`. Default: that of `connect()`."""
     on_lost: OnLost | None
     """A callback for each hold that is lost. Default: none."""
+
+
+class Terms(Defaults, total=False):
+    """The options of every lock."""
+
+    label: str | None
+    """Free-form label, shown by `leasehold list`. Default: that of `connect()`."""
 
 
 _DURATIONS = {
@@ -70,7 +75,7 @@ _LIMITS = ("timeout", "max_hold", "silence")
 """The durations for which infinity means no limit."""
 
 
-def fields(terms: Terms) -> Message:
+def fields(terms: Terms | Defaults) -> Message:
     """Return the options as the agent reads them."""
     message: Message = {}
     for name, value in terms.items():
