@@ -711,7 +711,7 @@ mod tests {
             records.update(&snapshot(40_000, lock(Some(1), 1)));
             (
                 incidents(&records),
-                records.count_blocked("a", [ClaimInfo::default()].iter()),
+                records.count_blocked("a", [], &[ClaimInfo::default()]),
             )
         };
 
