@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
+import java.time.Duration;
 import java.util.concurrent.Future;
 import org.junit.jupiter.api.Test;
 
@@ -43,6 +44,25 @@ class LeaseSemaphoreTest extends Fixture {
     assertThat(semaphore.availablePermits()).isEqualTo(-1);
     semaphore.release(3);
     assertThat(semaphore.availablePermits()).isEqualTo(2);
+  }
+
+  @Test
+  void aPermitFromTheQueuePassesEachCheckUntilItIsRenewed() throws Exception {
+    LockOptions options = DEFAULTS.permits(1, 2).ttl(Duration.ofMinutes(10));
+    Leasehold locks = client();
+    Hold all = client().acquire(name, options.permits(2, 2));
+    Future<Hold> waiter = spawn(() -> locks.acquire(name, options));
+    untilWaiters(locks, 1);
+
+    // After a short wait, the permit starts with a lease of a few seconds.
+    all.release();
+    Hold permit = result(waiter);
+
+    until(() -> {
+      permit.check();
+      return permit.remaining().toMinutes() >= 5;
+    });
+    permit.release();
   }
 
   @Test
