@@ -19,8 +19,9 @@ def driver(machine: Windows, tmp_path_factory: pytest.TempPathFactory) -> Driver
     options = ["-B", "-q", "-Dquick", "-Dmaven.test.skip", f"-Dleasehold.binaries={place}"]
     build(source, "mvn", *options, "-pl", ",".join(modules), "-am", "package")
     jars = [next((source / each / "target").glob("leasehold-*[0-9].jar")) for each in modules]
-    file = source / "core/src/test/java/dev/leasehold/Driver.java"
-    build(place, "javac", "--release", "25", "-cp", jars[0], "-d", "classes", file)
+    tests = source / "core/src/test/java/dev/leasehold"
+    files = [tests / f"{name}.java" for name in ("Driver", "Nest", "Warnings")]
+    build(place, "javac", "--release", "25", "-cp", jars[0], "-d", "classes", *files)
     java = runtime("openjdk=25", "Library/lib/jvm/bin/java.exe")
     path = ";".join(map(spell, [*jars, place / "classes"]))
     return java, "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", path, "dev.leasehold.Driver"

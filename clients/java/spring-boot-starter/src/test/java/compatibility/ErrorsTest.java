@@ -3,6 +3,7 @@ package compatibility;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import dev.leasehold.DeadlockException;
 import dev.leasehold.InvalidRequestException;
 import dev.leasehold.LeaseholdException;
 import dev.leasehold.LockBusyException;
@@ -22,6 +23,7 @@ class ErrorsTest extends Fixture {
         .isInstanceOf(LeaseholdException.class);
     assertThat(
             List.of(
+                DeadlockException.class,
                 InvalidRequestException.class,
                 LockBusyException.class,
                 LockLostException.class,

@@ -54,6 +54,16 @@ class LocksTest extends Fixture {
   }
 
   @Test
+  void lockWithinThrowsIfTheLockIsBusy() throws Exception {
+    locks.acquire("busy");
+    locks.getLock("free").lockWithin(ofMinutes(1));
+
+    assertThat(locks.getLock("free").getHoldCount()).isOne();
+    assertThatThrownBy(() -> locks.getLock("busy").lockWithin(ZERO))
+        .isInstanceOf(LockBusyException.class);
+  }
+
+  @Test
   void theReleaseOfAnInnerHoldLeavesTheLockHeld() throws Exception {
     LeaseLock lock = locks.getLock("a");
     lock.lock();

@@ -1,5 +1,6 @@
 package dev.leasehold;
 
+import java.time.Duration;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Condition;
 
@@ -12,8 +13,13 @@ abstract class AbstractLeaseLock implements LeaseLock {
    * How to lock. The spans are in nanoseconds, or {@link Clock#NEVER}.
    *
    * @param maxHold 0 stands for the one in the lock's options
+   * @param throwsIfBusy whether a busy lock gives a {@link LockBusyException} instead of false
    */
-  record Terms(long timeout, long maxHold, boolean isInterruptible) {}
+  record Terms(long timeout, long maxHold, boolean isInterruptible, boolean throwsIfBusy) {
+    Terms withTimeout(long left) {
+      return new Terms(left, maxHold, isInterruptible, throwsIfBusy);
+    }
+  }
 
   /** Acquires or re-enters the lock for this thread. Returns false if it stayed busy. */
   abstract boolean enter(Terms terms) throws InterruptedException;
@@ -35,7 +41,7 @@ abstract class AbstractLeaseLock implements LeaseLock {
 
   @Override
   public final void lockInterruptibly(long leaseTime, TimeUnit unit) throws InterruptedException {
-    enterInterruptibly(Clock.NEVER, nanos(leaseTime, unit));
+    enterInterruptibly(Clock.NEVER, nanos(leaseTime, unit), false);
   }
 
   @Override
@@ -51,7 +57,12 @@ abstract class AbstractLeaseLock implements LeaseLock {
   @Override
   public final boolean tryLock(long waitTime, long leaseTime, TimeUnit unit)
       throws InterruptedException {
-    return enterInterruptibly(nanos(waitTime, unit), nanos(leaseTime, unit));
+    return enterInterruptibly(nanos(waitTime, unit), nanos(leaseTime, unit), false);
+  }
+
+  @Override
+  public final void lockWithin(Duration waitTime) throws InterruptedException {
+    enterInterruptibly(waitTime.isNegative() ? 0 : Clock.nanos(waitTime), 0, true);
   }
 
   @Override
@@ -71,16 +82,17 @@ abstract class AbstractLeaseLock implements LeaseLock {
                 "this thread has not locked \"" + lock.getName() + "\""));
   }
 
-  private boolean enterInterruptibly(long timeout, long maxHold) throws InterruptedException {
+  private boolean enterInterruptibly(long timeout, long maxHold, boolean throwsIfBusy)
+      throws InterruptedException {
     if (Thread.interrupted()) {
       throw new InterruptedException();
     }
-    return enter(new Terms(timeout, maxHold, true));
+    return enter(new Terms(timeout, maxHold, true, throwsIfBusy));
   }
 
   private boolean enterUninterruptibly(long timeout, long maxHold) {
     try {
-      return enter(new Terms(timeout, maxHold, false));
+      return enter(new Terms(timeout, maxHold, false, false));
     } catch (InterruptedException e) {
       throw new AssertionError(e);
     }

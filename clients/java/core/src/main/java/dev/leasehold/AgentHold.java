@@ -145,6 +145,20 @@ final class AgentHold implements Hold {
     });
   }
 
+  boolean isWaiting() {
+    return lease.isWaiting();
+  }
+
+  /** Like {@link #isHeld}, but still true after a pause, until the late check has decided. */
+  boolean isGranted() {
+    return lease.isHeld();
+  }
+
+  /** Returns whether the end of the maximum hold will interrupt the acquiring thread. */
+  boolean willInterrupt() {
+    return options.isInterruptOnLoss() && lease.maxHoldEnd() != Clock.NEVER;
+  }
+
   HoldContext context() {
     return context;
   }

@@ -44,10 +44,16 @@ final class AsyncScope<T extends @Nullable Object> {
     }
 
     try {
+      // The thread belongs to a pool, so only the waits that the work itself begins block the hold.
+      Ownership ownership = Ownership.likely(Clock.now());
+      hold.context().setOwnership(ownership);
+
       CompletionStage<T> stage;
       try (Report.Scope scope = hold.context().enterScope()) {
         hold.check(); // the callback executor or a listener may have been slow
         stage = work.apply(hold);
+      } finally {
+        hold.context().setOwnership(ownership.endingAt(Clock.now()));
       }
       Objects.requireNonNull(stage, "the function returned null instead of a stage")
           .whenComplete((value, failure) -> release(hold, value, failure));

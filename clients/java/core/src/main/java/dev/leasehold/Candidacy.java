@@ -15,7 +15,7 @@ final class Candidacy extends BackgroundLoop {
 
   @Override
   void step() throws InterruptedException {
-    Acquisition wait = new Acquisition(client, name, options);
+    Acquisition wait = Acquisition.ofCandidate(client, name, options);
     AgentHold term = wait.await().orElseThrow(wait::busy);
 
     CountDownLatch over = new CountDownLatch(1);

@@ -4,7 +4,10 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.io.IOException;
 import java.util.Arrays;
+import java.util.List;
 import java.util.Map;
+import java.util.Objects;
+import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
@@ -59,6 +62,9 @@ final class Connection {
   private static final int MIN_FREE_HEAP = 1 << 20;
 
   private static final long RETRY_INTERVAL = 250 * Clock.MILLISECOND;
+
+  /** The connections of all clients, while their reader threads run. */
+  private static final Set<Connection> OPEN = ConcurrentHashMap.newKeySet();
 
   final Background background;
 
@@ -152,6 +158,17 @@ final class Connection {
 
   Map<Long, AgentHold> holds() {
     return holds;
+  }
+
+  /**
+   * Returns the connections to the same agent and store, including this one. The agent identifies
+   * their holds by name and token, which those of another store may have too.
+   */
+  List<Connection> peers() {
+    return OPEN.stream()
+        .filter(other -> other.settings.storeHello().equals(settings.storeHello()))
+        .filter(other -> Objects.equals(other.greeting.text("instance"), greeting.text("instance")))
+        .toList();
   }
 
   /** The receivers of {@code watch} notifications. Each gets an error when the connection ends. */
@@ -336,10 +353,12 @@ final class Connection {
 
   private void runReader() {
     try {
+      OPEN.add(this);
       end(new Ending(LossReason.AGENT, Message.unavailable(serve()), true));
     } catch (Throwable e) {
       abort(e);
     }
+    OPEN.remove(this);
     if (failure != null) {
       finishAbort();
       discardInput();
@@ -443,6 +462,8 @@ final class Connection {
                 ? AgentHold.MAX_HOLD_MESSAGE
                 : message.text("why", ""));
       }
+    } else if (message.has("warning")) {
+      background.warn(message.text("warning", ""));
     } else {
       watches.getOrDefault(message.number("watch"), ignored -> {}).accept(message);
     }

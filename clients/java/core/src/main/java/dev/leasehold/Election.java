@@ -40,12 +40,13 @@ public final class Election {
   }
 
   /**
-   * Waits until this client leads, and returns its term.
+   * Waits until this client leads, and returns its term. Without a timeout, this also waits for a
+   * store that has never responded, and logs a warning.
    *
    * @throws LockBusyException if the options have a timeout, and it is over
    */
   public Hold lead() throws InterruptedException {
-    Acquisition wait = new Acquisition(client, name, options);
+    Acquisition wait = Acquisition.ofCandidate(client, name, options);
     return wait.await().orElseThrow(wait::busy);
   }
 

@@ -1,10 +1,11 @@
 package dev.leasehold;
 
+import java.util.Objects;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The thread, the report and the callbacks that are attached to an {@link AgentHold} when it is
- * handed to the user. Other threads already supervise the hold by then, so each field is volatile.
+ * The wait, the thread, the report and the callbacks that are attached to an {@link AgentHold}.
+ * Other threads already supervise the hold by then, so each field is volatile.
  */
 final class HoldContext {
   private volatile @Nullable Thread thread;
@@ -13,6 +14,8 @@ final class HoldContext {
   private volatile @Nullable Runnable onReleased;
   private volatile @Nullable Runnable beforeDetach;
   private volatile boolean finishesJob;
+  private volatile @Nullable Ownership ownership;
+  private volatile LongWaits.@Nullable Wait unreportedWait;
 
   /** Names the thread that acquired the hold, and whether only that thread can release it. */
   void setThread(Thread acquirer, boolean isBound) {
@@ -30,6 +33,28 @@ final class HoldContext {
 
   void unbindThread() {
     isThreadBound = false;
+  }
+
+  void setOwnership(Ownership current) {
+    ownership = current;
+  }
+
+  /** Notes that the hold ends only when the thread that acquired it goes on. */
+  void makeOwnershipCertain() {
+    ownership = Objects.requireNonNull(ownership).certain();
+  }
+
+  @Nullable Ownership ownership() {
+    return ownership;
+  }
+
+  /** Sets the wait for this hold, which the agent must be told of if it becomes long. */
+  void setUnreportedWait(LongWaits.@Nullable Wait wait) {
+    unreportedWait = wait;
+  }
+
+  LongWaits.@Nullable Wait unreportedWait() {
+    return unreportedWait;
   }
 
   void setReport(Report target) {

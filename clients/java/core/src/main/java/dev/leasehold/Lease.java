@@ -17,8 +17,9 @@ package dev.leasehold;
  * agent has confirmed the lock, and checks move it. The cited rules are those of
  * suites/conformance/rules.md.
  *
- * <p>Any thread may call {@link #isHeld}, {@link #deadline} and {@link #maxHoldEnd}, which read one
- * volatile field each. All other methods need the lock of the {@link AgentHold}.
+ * <p>Any thread may call {@link #isWaiting}, {@link #isHeld}, {@link #deadline} and {@link
+ * #maxHoldEnd}, which read one volatile field each. All other methods need the lock of the {@link
+ * AgentHold}.
  */
 final class Lease {
   /** An expiry this close to the maximum hold is attributed to it, and gets no grace period. */

@@ -17,8 +17,8 @@ import java.util.concurrent.locks.Lock;
  * unlocked, the longest lease of the other entries starts again.
  *
  * <p>Each method that locks throws {@link UnavailableException} if the store is down until its
- * timeout; {@code false} always means that another owner has the lock. Conditions are not
- * supported.
+ * timeout; {@code false} always means that another owner has the lock. A wait without a timeout
+ * throws {@link DeadlockException} if it could never end. Conditions are not supported.
  */
 public interface LeaseLock extends Lock {
   /** Returns the name of the lock. */
@@ -55,6 +55,17 @@ public interface LeaseLock extends Lock {
   /** Does what {@link #tryLock(long, long, TimeUnit)} does. */
   default boolean tryLock(Duration waitTime, Duration leaseTime) throws InterruptedException {
     return tryLock(nanos(waitTime), nanos(leaseTime), TimeUnit.NANOSECONDS);
+  }
+
+  /**
+   * Does what {@link #tryLock(Duration)} does, but throws instead of returning false.
+   *
+   * @throws LockBusyException if the lock stayed busy. Its message names the holder, if known
+   */
+  default void lockWithin(Duration waitTime) throws InterruptedException {
+    if (!tryLock(waitTime)) {
+      throw new LockBusyException("the lock \"" + getName() + "\" was not free");
+    }
   }
 
   private static long nanos(Duration span) {

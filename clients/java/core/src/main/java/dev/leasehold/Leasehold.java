@@ -193,6 +193,7 @@ public final class Leasehold implements AutoCloseable {
    * Waits for a lock. Each call is a separate owner, so this is not re-entrant.
    *
    * @throws LockBusyException if other owners held the lock until the timeout
+   * @throws DeadlockException if the wait has no timeout, and could never end
    * @throws UnavailableException if the store was down at the timeout
    * @throws InterruptedException if the thread was interrupted; the lock is then not held
    */
@@ -268,7 +269,9 @@ public final class Leasehold implements AutoCloseable {
     if (Thread.interrupted()) {
       throw new InterruptedException();
     }
-    return new Resumption(client, options).await(Objects.requireNonNull(ticket));
+    AgentHold hold = new Resumption(client, options).await(Objects.requireNonNull(ticket));
+    hold.context().setOwnership(Ownership.likely(Clock.now()));
+    return hold;
   }
 
   /**
@@ -281,6 +284,8 @@ public final class Leasehold implements AutoCloseable {
       throws E, InterruptedException {
     try (AgentHold hold = resume(ticket, options);
         Report.Scope scope = hold.context().enterScope()) {
+      hold.context().makeOwnershipCertain();
+
       // With keepOnFailure, only a release that says "the job is done" frees the lock. After a
       // failure it must not say so, which keeps the ticket valid.
       hold.context().setFinishesJob(options.keepsOnFailure);
@@ -475,8 +480,7 @@ public final class Leasehold implements AutoCloseable {
       String ownHello = Protocol.withIdentity(hello, label, providerId);
 
       Settings settings =
-          new Settings(
-              ownHello, isMemory ? hello : null, socket, binary, provider, beforeAgentConnect);
+          new Settings(ownHello, hello, isMemory, socket, binary, provider, beforeAgentConnect);
       return new Leasehold(new Client(settings, callbackExecutor));
     }
 

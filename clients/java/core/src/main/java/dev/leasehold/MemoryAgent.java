@@ -158,6 +158,12 @@ final class MemoryAgent {
 
   private void route(String line) {
     Message message = Json.parse(line);
+    if (message.has("warning")) {
+      // It names no request. All clients have the same logger, so any of them can log it.
+      clients.values().stream().findAny().ifPresent(client -> client.onMessage(line, message));
+      return;
+    }
+
     // A notification has no id of its own, but names the request of its hold or watch.
     long id = message.number(message.has("id") ? "id" : message.has("lost") ? "lost" : "watch");
     MemoryTransport client = clients.get(id >> ID_BITS);

@@ -9,6 +9,9 @@ record Message(Map<String, Object> fields) {
   /** The code of an error whose {@code max_ttl_ms} is the store's limit on a lease. */
   static final String TTL_TOO_LONG = "ttl_too_long";
 
+  /** The code of an error for a lock that a {@code leasehold run} above this process holds. */
+  static final String UNDER_RUN = "under_run";
+
   /** Returns an error that stands in for a response that will not come. */
   static Message unavailable(String why) {
     return new Message(Map.of("error", "unavailable", "message", why));
@@ -68,6 +71,7 @@ record Message(Map<String, Object> fields) {
 
     return switch (text("error", "")) {
       case "config" -> new InvalidRequestException(message);
+      case "deadlock" -> new DeadlockException(message);
       case "permission" -> new PermissionDeniedException(message);
       case "unavailable" -> new UnavailableException(message);
       case "unsupported" -> new UnsupportedRequestException(message);

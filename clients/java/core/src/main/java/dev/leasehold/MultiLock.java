@@ -48,8 +48,7 @@ final class MultiLock extends AbstractLeaseLock {
       try {
         for (SingleLock lock : locks) {
           long left = until == Clock.NEVER ? until : Math.max(until - Clock.now(), 0);
-          if (!lock.enterWithoutMaxHold(
-              new Terms(left, terms.maxHold(), terms.isInterruptible()))) {
+          if (!lock.enterWithoutMaxHold(terms.withTimeout(left))) {
             return false;
           }
           entered.add(lock);

@@ -33,6 +33,7 @@ final class Protocol {
         + VERSION
         + ",\"pid\":"
         + pid
+        + flag("waits", true)
         + text("program", program)
         + text("url", url)
         + ("none".equals(fallback) ? flag("no_fallback", true) : text("fallback", fallback));
@@ -78,6 +79,34 @@ final class Protocol {
   static String attempt(String acquire, long impliedTtl, long timeout) {
     String wait = timeout == Clock.NEVER ? "" : ",\"wait_ms\":" + Clock.millis(timeout);
     return acquire + duration("ttl_ms", impliedTtl) + wait;
+  }
+
+  /** Adds to an {@link #attempt} what the agent asks for with {@link Message#UNDER_RUN}. */
+  static String underRun(String attempt, boolean blocksMainThread) {
+    return attempt + ",\"main_thread\":" + blocksMainThread;
+  }
+
+  /** Says that an acquire still waits. Each of {@code holds} is a {@link #blockedHold}. */
+  static String waiting(
+      long wait,
+      boolean isCertain,
+      List<String> holds,
+      boolean blocksMainThread,
+      boolean isStandby) {
+    return "\"do\":\"waiting\",\"wait\":"
+        + wait
+        + flag("certain", isCertain)
+        + (holds.isEmpty() ? "" : ",\"holds\":[" + String.join(",", holds) + "]")
+        + flag("main_thread", blocksMainThread)
+        + flag("standby", isStandby);
+  }
+
+  static String blockedHold(String name, long token, boolean isCertain) {
+    return "{\"name\":"
+        + Json.quote(name)
+        + text("token", Long.toUnsignedString(token))
+        + flag("certain", isCertain)
+        + "}";
   }
 
   static String resume(String ticket, ResumeOptions options) {

@@ -9,18 +9,20 @@ import org.jspecify.annotations.Nullable;
  * How to reach an agent, and the first request to send it.
  *
  * @param hello the {@code hello} request
- * @param memoryHello that request without the label, if the client shares a {@link MemoryAgent}
+ * @param storeHello that request without the client's identity, so equal for clients of one store
+ * @param isMemory whether the client shares a {@link MemoryAgent}
  */
 record Settings(
     String hello,
-    @Nullable String memoryHello,
+    String storeHello,
+    boolean isMemory,
     @Nullable Path agent,
     @Nullable Path program,
     @Nullable Callable<Credentials> credentials,
     Runnable beforeAgentConnect) {
   /** Returns the number after which the ids of a new connection begin. */
   long newIdRange() {
-    return memoryHello == null ? 0 : MemoryAgent.newIdRange();
+    return isMemory ? MemoryAgent.newIdRange() : 0;
   }
 
   Transport open(long idRange) throws IOException {
@@ -34,9 +36,7 @@ record Settings(
       return Windows.IS_CURRENT ? new NamedPipeTransport(agent) : new SocketTransport(agent);
     }
     try {
-      return memoryHello == null
-          ? Binary.start(program)
-          : MemoryAgent.connect(program, memoryHello, idRange);
+      return isMemory ? MemoryAgent.connect(program, storeHello, idRange) : Binary.start(program);
     } catch (IOException e) {
       throw new IOException("the agent cannot be started: " + e.getMessage(), e);
     }

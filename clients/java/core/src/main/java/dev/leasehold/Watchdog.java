@@ -3,8 +3,8 @@ package dev.leasehold;
 import java.util.concurrent.locks.LockSupport;
 
 /**
- * The thread that refreshes the holds of a connection, reports them lost at their deadline, and
- * notices a frozen agent.
+ * The thread that refreshes the holds of a connection, reports them lost at their deadline, reports
+ * long waits, and notices a frozen agent.
  *
  * <p>It sweeps over all holds, so that a short hold costs neither a timer nor a wake-up.
  */
@@ -102,6 +102,8 @@ final class Watchdog {
         // the clock again: with the old `now`, a pause within this sweep would cost it that check.
         next = Math.min(next, hold.supervise(Clock.now()));
       }
+      LongWaits.report(connection, now);
+
       // Cap the elapsed time, so that a pause of this process does not count as the agent's
       // silence.
       superviseAgent(now, Math.min(now - before, 2 * MAX_SWEEP_INTERVAL));

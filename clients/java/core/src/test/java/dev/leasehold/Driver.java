@@ -21,11 +21,14 @@ public final class Driver {
   private final Map<Long, Hold> holds = new ConcurrentHashMap<>();
   private final Map<Long, Thread> threads = new ConcurrentHashMap<>();
   private final Map<Long, Job> jobs = new ConcurrentHashMap<>();
+  private final Map<Long, Nest> nests = new ConcurrentHashMap<>();
   private volatile String url;
   private volatile Leasehold locks;
 
   public static void main(String[] arguments) throws IOException {
     Driver driver = new Driver();
+    Warnings _ = new Warnings(text -> driver.out.println("{\"warning\":" + Json.quote(text) + "}"));
+
     BufferedReader input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
     for (String line; (line = input.readLine()) != null; ) {
       Message command = Json.parse(line);
@@ -40,7 +43,9 @@ public final class Driver {
     try {
       response = perform(command);
     } catch (LockBusyException e) {
-      response = result("busy");
+      response = result("busy") + ",\"message\":" + Json.quote(e.getMessage());
+    } catch (DeadlockException e) {
+      response = result("deadlock") + ",\"message\":" + Json.quote(e.getMessage());
     } catch (UnavailableException e) {
       response = result("unavailable") + ",\"message\":" + Json.quote(e.getMessage());
     } catch (InvalidRequestException e) {
@@ -65,7 +70,7 @@ public final class Driver {
       case "connect":
         url = command.text("url");
         locks = Leasehold.connect(url);
-        return result("ok") + ",\"cannot\":[\"fork\",\"silence\"]";
+        return result("ok") + ",\"cannot\":[\"fork\",\"silence\"],\"ways\":" + Nest.WAYS;
       case "acquire":
         String response = acquire(command);
         if (command.has("forget")) {
@@ -73,6 +78,14 @@ public final class Driver {
           System.gc();
         }
         return response;
+      case "nest":
+        Nest nest = new Nest(locks, command);
+        nests.put(command.number("id"), nest);
+        join(nest.start());
+        return result("held");
+      case "enter":
+        join(nests.get(command.number("hold")).enter(command));
+        return result("ok");
       case "status":
         Thread.sleep(command.number("block_ms"));
         return result("ok") + timeLeft(hold);
@@ -80,6 +93,10 @@ public final class Driver {
         hold.check();
         return result("held") + timeLeft(hold);
       case "release":
+        if (nests.containsKey(command.number("hold"))) {
+          join(nests.get(command.number("hold")).release());
+          return result("released");
+        }
         if (jobs.containsKey(command.number("hold"))) {
           return jobs.get(command.number("hold")).finish(command.has("throw"));
         }
@@ -109,7 +126,7 @@ public final class Driver {
     boolean isNew = command.has("forget") || command.has("new_client");
     Leasehold client = isNew ? Leasehold.connect(url) : locks;
     String name = command.text("name");
-    LockOptions options = options(command);
+    LockOptions options = options(command).onLost(e -> reportLoss(command));
     Hold hold =
         switch (command.text("kind")) {
           case "election" -> client.getElection(name, options).lead();
@@ -187,11 +204,9 @@ public final class Driver {
     return result("held") + token + name + member + timeLeft(hold);
   }
 
-  private LockOptions options(Message command) {
+  static LockOptions options(Message command) {
     LockOptions options =
-        LockOptions.defaults()
-            .minHold(Duration.ofMillis(command.number("min_hold_ms")))
-            .onLost(e -> reportLoss(command));
+        LockOptions.defaults().minHold(Duration.ofMillis(command.number("min_hold_ms")));
     if (command.has("ttl_ms")) {
       options = options.ttl(Duration.ofMillis(command.number("ttl_ms")));
     }

@@ -2,8 +2,14 @@ package dev.leasehold;
 
 import static java.util.concurrent.TimeUnit.SECONDS;
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import dev.leasehold.testkit.Ports;
+import dev.leasehold.testkit.RedisServer;
+import java.util.List;
 import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.Future;
 import java.util.concurrent.LinkedBlockingQueue;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -70,6 +76,21 @@ class ElectionTest extends Fixture {
 
     assertThat(events.poll(LIMIT, SECONDS)).isEqualTo("a deposed");
     assertThat(events.poll(LIMIT, SECONDS)).isEqualTo("b elected");
+  }
+
+  @Test
+  void onlyACandidateKeepsWaitingForAStoreThatHasNeverResponded() throws Exception {
+    List<String> warnings = new CopyOnWriteArrayList<>();
+    closing(new Warnings(warnings::add));
+    int port = Ports.freePort();
+    Leasehold locks = client("redis://127.0.0.1:" + port);
+    Future<Hold> candidate = spawn(locks.getElection(name)::lead);
+
+    assertThatThrownBy(() -> locks.acquire("other")).isInstanceOf(UnavailableException.class);
+    until(() -> warnings.stream().anyMatch(text -> text.contains(name + "\" keeps waiting")));
+    closing(RedisServer.startOn(port));
+
+    result(candidate).release();
   }
 
   @Test

@@ -38,18 +38,8 @@ class FaultsTest extends Fixture {
     return scriptedClient("echo $$ > \"$0.pid\"\nexec '" + PROGRAM + "' \"$@\"\n");
   }
 
-  /** Returns a client that starts a shell script in place of the binary. */
   private Leasehold scriptedClient(String commands) throws Exception {
-    Path script = directory.resolve("agent");
-    String text = "#!/bin/sh\n" + commands;
-
-    // If this JVM wrote the file, a process that another test is starting could inherit it while it
-    // is open for writing, and Linux would refuse to execute it.
-    String write = "printf %s \"$1\" > \"$0\" && chmod +x \"$0\"";
-    Process writer = new ProcessBuilder("sh", "-c", write, script.toString(), text).start();
-    assertThat(writer.waitFor()).isZero();
-
-    return closing(Leasehold.builder().url(RedisServer.shared().url()).program(script).build());
+    return scriptedClient(directory.resolve("agent"), commands);
   }
 
   private long agent() throws IOException {

@@ -67,6 +67,19 @@ abstract class Fixture {
     return closing(Leasehold.builder().url(url).noFallback().program(PROGRAM).build());
   }
 
+  /** Returns a client that starts a shell script in place of the binary. */
+  Leasehold scriptedClient(Path script, String commands) throws Exception {
+    String text = "#!/bin/sh\n" + commands;
+
+    // If this JVM wrote the file, a process that another test is starting could inherit it while it
+    // is open for writing, and Linux would refuse to execute it.
+    String write = "printf %s \"$1\" > \"$0\" && chmod +x \"$0\"";
+    Process writer = new ProcessBuilder("sh", "-c", write, script.toString(), text).start();
+    assertThat(writer.waitFor()).isZero();
+
+    return closing(Leasehold.builder().url(RedisServer.shared().url()).program(script).build());
+  }
+
   Child start(ProcessBuilder command) throws IOException {
     return closing(new Child(command));
   }
