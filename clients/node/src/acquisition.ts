@@ -6,6 +6,7 @@
 // Times are in milliseconds. The `link` is what clients with equal settings share: the connection,
 // and whether the store has ever responded. A `Report` passes the events to the user's listener.
 
+import { enclosingBlocks } from "./blocks.js";
 import { now } from "./clock.js";
 import type { Connection } from "./connection.js";
 import { LostError } from "./errors.js";
@@ -13,7 +14,7 @@ import { Hold } from "./hold.js";
 import { causeOf, Report } from "./listener.js";
 import { wireOptionsOf, type LockOptions } from "./options.js";
 import * as protocol from "./protocol.js";
-import { errorOf, warnOf, type LockSpec, type Message } from "./protocol.js";
+import { errorOf, warn, warnOf, type LockSpec, type Message } from "./protocol.js";
 import type { Session } from "./session.js";
 import { KeepAlive, Timer } from "./timers.js";
 
@@ -26,10 +27,18 @@ export interface Target {
   spec: LockSpec;
   /** `spec`, encoded once for all acquisitions of the lock. */
   encodedSpec: string;
+  /** A candidate is meant to wait for long, even for a store that has never responded. */
+  isElection?: boolean;
 }
 
 /** How long a wait without a timeout tolerates a store that has never responded. */
 const FIRST_CONTACT_TIMEOUT = 10_000;
+
+/** How long a wait lasts before the agent is told which holds it blocks. */
+const REPORT_DELAY = 1000;
+
+/** A wait with at most this timeout ends soon by itself, so it is not reported. */
+const MAX_UNREPORTED_TIMEOUT = 30_000;
 
 /** A shorter timeout may be over before a healthy store has responded. */
 const SHORT_TIMEOUT = 1000;
@@ -54,10 +63,13 @@ export class Acquisition {
   readonly #began = now();
   /** The deadline of the whole wait, across all attempts. */
   readonly #until: number;
+  readonly #blocks = enclosingBlocks();
 
   #isRetry = false;
   /** Whether a short timeout is over, and only one non-blocking attempt remains. */
   #isNonBlocking = false;
+  /** Whether the agent has rejected the last attempt with the code `under_run`. */
+  #isUnderRun = false;
   #staleGrants = 0;
   /** The number of attempts that ended in an error, which sets the backoff. */
   #failures = 0;
@@ -65,6 +77,7 @@ export class Acquisition {
 
   /** Starts the probe of the store, or ends the backoff. */
   #timer: Timer | undefined;
+  #reportTimer: Timer | undefined;
   /** Resolves the promise that `run` is waiting for. */
   #wake: ((response: Message) => void) | undefined;
   #cancelled: { reason: unknown } | undefined;
@@ -84,8 +97,8 @@ export class Acquisition {
    * can block the event loop in between.
    */
   async run<T>(
-    onGrant: (hold: Hold, connection: Connection) => T | Promise<T>,
-    onBusy: () => T,
+    onGrant: (hold: Hold) => T | Promise<T>,
+    onBusy: (response: Message) => T,
   ): Promise<T> {
     const stopListening = this.#session.onCancel(this.#options.signal, this.#cancel);
     let report = this.#newReport();
@@ -114,6 +127,7 @@ export class Acquisition {
           isUsable = isGrant && hold.knownLeft > 0;
         } finally {
           this.#timer?.stop();
+          this.#reportTimer?.stop();
           connection.unref();
           if (!isUsable) hold.abandon(Boolean(this.#options.minHold));
         }
@@ -122,7 +136,7 @@ export class Acquisition {
           hold.supervise(report, response);
           // Not awaited, since an error of the work is not a failed acquire.
           // eslint-disable-next-line @typescript-eslint/return-await
-          if (!report || hold.left > 0) return onGrant(hold, connection);
+          if (!report || hold.left > 0) return onGrant(hold);
 
           // The lock was lost while the listener blocked. Retry, and report that as a new attempt.
           hold.abandon(Boolean(this.#options.minHold));
@@ -133,15 +147,19 @@ export class Acquisition {
           continue;
         }
 
+        if (!response.token && !response.error) {
+          report?.fail(this.#options.timeout === 0 ? "held" : "timeout");
+          return onBusy(response);
+        }
+
+        this.#isUnderRun = response.code === "under_run" && !this.#isUnderRun;
+        if (this.#isUnderRun) continue;
+
         // The error `lost` stands for a grant that was lost before the agent could report it.
         if (this.#mayBeTooShort(response)) this.#isNonBlocking = true;
         else if (response.token || response.error === "lost") this.#countStale(hold);
-        else if (response.error) await this.#recover(response, connection);
-        else break; // the lock was busy until the timeout
+        else await this.#recover(response, connection);
       }
-
-      report?.fail(this.#options.timeout === 0 ? "held" : "timeout");
-      return onBusy();
     } catch (error) {
       report?.fail(causeOf(error, this.#options.signal));
       throw error;
@@ -185,7 +203,18 @@ export class Acquisition {
     const isLabelled =
       connection.label === settings.hello.label || this.#options.label !== undefined;
     const label = isLabelled ? undefined : (settings.hello.label ?? "");
-    const request = protocol.acquireAttempt(this.#request, wait, label);
+    const attempt = protocol.acquireAttempt(this.#request, wait, label);
+    const request = this.#isUnderRun ? protocol.acquireUnderRun(attempt) : attempt;
+
+    // Most requests end before the connection's next heartbeat, and so need no timer.
+    if (wait > MAX_UNREPORTED_TIMEOUT) {
+      const reportAt = now() + REPORT_DELAY;
+      hold.onSlowResponse = (id) => {
+        this.#reportTimer = new Timer(() => this.#reportWait(id, connection)).start(
+          reportAt - now(),
+        );
+      };
+    }
 
     return this.#next((wake) => {
       hold.request(request, this.#options, (response) => {
@@ -197,6 +226,19 @@ export class Acquisition {
     });
   }
 
+  /** Tells the agent which holds this wait is likely to block. An older agent rejects that. */
+  #reportWait(id: number, connection: Connection): void {
+    const blocks = this.#blocks.filter(({ isRunning, hold }) => isRunning && !hold.isEnded);
+    const holds = [...new Set(blocks.map((block) => block.hold))].map((hold) => {
+      // One lock of a set stands for all of them.
+      const [name, token] = Object.entries(hold.tokens)[0] ?? [hold.name, hold.token];
+      return { name, token: String(token) };
+    });
+
+    const request = protocol.waitingRequest(id, holds, this.#target.isElection ?? false);
+    connection.send(request, () => undefined);
+  }
+
   /** The URL of a store that has never responded is probably wrong: an error beats a hang. */
   async #probeStore(): Promise<void> {
     const { link } = this.#session;
@@ -206,7 +248,17 @@ export class Acquisition {
     link.probe ??= this.#session.call(protocol.inspectRequest(this.#target.first));
     const response = await link.probe;
     link.probe = undefined;
-    if (response.error === "unavailable") this.#cancel(errorOf(response));
+    if (response.error !== "unavailable") return;
+
+    const error = errorOf(response);
+    if (this.#target.isElection) {
+      const waits = `the election ${JSON.stringify(this.#target.name)} keeps waiting`;
+      warn(
+        `${waits} for a store that has never responded, so its URL may be wrong: ${error.message}`,
+      );
+    } else {
+      this.#cancel(error);
+    }
   }
 
   /**
@@ -232,7 +284,8 @@ export class Acquisition {
     const { link, settings } = this.#session;
     const isAgentGone = response.error === "exited" || response.error === "frozen";
 
-    const isFirstContact = this.#until === Infinity && !link.hasSeenStore;
+    const isFirstContact =
+      this.#until === Infinity && !link.hasSeenStore && !this.#target.isElection;
     const left = (isFirstContact ? this.#began + FIRST_CONTACT_TIMEOUT : this.#until) - now();
 
     // A shared agent may be restarting, but a binary that does not start will not start later.

@@ -229,8 +229,9 @@ export class Connection implements Receiver {
       return;
     }
 
-    // A notification names its hold or watch instead of a request.
+    // A notification is a warning, or names its hold or watch instead of a request.
     if (id === undefined) {
+      if (message.warning !== undefined) warn(message.warning);
       this.subscribers.get(message.lost ?? message.watch ?? 0)?.notify(message);
       return;
     }

@@ -3,7 +3,15 @@ export class LockError extends Error {
   override name = "LockError";
 }
 
-/** Other clients held the lock until the timeout. */
+/** What the agent knows about a busy lock. */
+interface BusyDetails {
+  /** The lock that the wait ended at. */
+  name?: string;
+  /** A phrase such as "held by this process". */
+  why?: string;
+}
+
+/** The lock was held until the timeout. */
 export class BusyError extends LockError {
   override name = "BusyError";
 
@@ -12,16 +20,25 @@ export class BusyError extends LockError {
     readonly lock: string,
     poolSize?: number,
     count = 1,
+    { name = lock, why }: BusyDetails = {},
   ) {
-    super(busyMessage(lock, poolSize, count));
+    super(busyMessage(lock, name, poolSize, count) + (why ? `: ${why}` : ""));
   }
 }
 
-function busyMessage(lock: string, poolSize: number | undefined, count: number): string {
+function busyMessage(
+  lock: string,
+  last: string,
+  poolSize: number | undefined,
+  count: number,
+): string {
   if (!lock) return "another worker has resumed this ticket";
 
   const name = JSON.stringify(lock);
-  if (!poolSize) return `the lock ${name} was held by others until the timeout`;
+  if (!poolSize) {
+    const subject = last === lock ? name : `${JSON.stringify(last)} of the set ${name}`;
+    return `the lock ${subject} was busy until the timeout`;
+  }
 
   const pool = `the pool ${name} (size ${poolSize})`;
   if (count > 1) return `fewer than ${count} members of ${pool} were free during the wait`;

@@ -85,9 +85,14 @@ export interface Held extends AsyncDisposable {
    *
    * This hold is over afterwards, and releasing it does nothing. It stays held only if `ttl` is not
    * within 400 to 86,400,000, or with an `UnsupportedError`. If it times out, the lock is released.
+   * A re-entrant lock rejects this while an inner entry is open, and stays held.
    */
   detach(ttl: number): Promise<string>;
-  /** Releases the lock, and rejects with a {@link LostError} if it was lost. Repeats do nothing. */
+  /**
+   * Releases the lock, and rejects with a {@link LostError} if it was lost. Repeats do nothing.
+   *
+   * The inner handle of a re-entrant lock ends only its own entry. The outermost frees the lock.
+   */
   release(): Promise<void>;
 }
 

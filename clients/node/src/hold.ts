@@ -50,6 +50,12 @@ export class Hold implements Held, Subscriber {
    * says that the job is done. Otherwise such a lock stays in the store for another `resume`.
    */
   finishesJob = false;
+  /** The number of open entries, if the lock is re-entrant. */
+  entries = 0;
+  /** Is called with the request's id at the first heartbeat that finds it without a response. */
+  onSlowResponse: ((id: number) => void) | undefined;
+  /** Whether user code has got the error already, so that `await using` need not throw it. */
+  isLossThrown = false;
 
   readonly #connection: Connection;
   readonly #session: Session;
@@ -57,9 +63,8 @@ export class Hold implements Held, Subscriber {
   /** The id of the `acquire` or `resume`. Later requests and notifications refer to it. */
   #id = 0;
 
-  /** The kind of lock, which with `#isDowngraded` decides whether this hold may fence. */
+  /** The kind of lock that it has now, which decides whether it may fence or be re-entered. */
   #spec: LockSpec;
-  #isDowngraded = false;
   /** The claim of each lock of a set. */
   #claims: Record<string, string> | undefined;
 
@@ -80,8 +85,6 @@ export class Hold implements Held, Subscriber {
   #endController: AbortController | undefined;
   /** The first loss. It may follow the release, whose response can reveal one. */
   #loss: LostError | undefined;
-  /** Whether user code has got the error already, so that `await using` need not throw it. */
-  #isLossThrown = false;
   /** Is set once a release or a detach has begun, and resolves when that is complete. */
   #released: Promise<void> | undefined;
 
@@ -101,6 +104,7 @@ export class Hold implements Held, Subscriber {
   request(request: string, options: LockOptions, onResponse: (response: Message) => void): void {
     const sent = now();
     this.#id = this.#connection.send(request, (response) => {
+      this.onSlowResponse = undefined;
       if (response.token) {
         this.token = BigInt(response.token);
         this.#onGrant(response, options, sent);
@@ -161,11 +165,15 @@ export class Hold implements Held, Subscriber {
   /** Timers stop during suspend, so a hold reads the clock with each heartbeat. */
   onHeartbeat(): void {
     if (this.#lease.isHeld && !this.#isTimerSet) this.#tick();
+
+    this.onSlowResponse?.(this.#id);
+    this.onSlowResponse = undefined;
   }
 
   /** Cancels the wait, or releases a grant that user code has not seen. */
   abandon(hasMinHold: boolean): void {
     if (this.#released) return;
+    this.onSlowResponse = undefined;
     this.#end().resolve();
 
     // No work was done, so a cooldown would make every host skip the job.
@@ -182,6 +190,23 @@ export class Hold implements Held, Subscriber {
 
   get loss(): LostError | undefined {
     return this.#loss;
+  }
+
+  get connection(): Connection {
+    return this.#connection;
+  }
+
+  get spec(): LockSpec {
+    return this.#spec;
+  }
+
+  get session(): Session {
+    return this.#session;
+  }
+
+  /** Whether it was released, detached or lost. */
+  get isEnded(): boolean {
+    return this.#isOver();
   }
 
   get signal(): AbortSignal {
@@ -283,14 +308,18 @@ export class Hold implements Held, Subscriber {
   }
 
   #isExclusive(): boolean {
-    if (this.#spec.shared !== undefined) return !this.#spec.shared && !this.#isDowngraded;
+    if (this.#spec.shared !== undefined) return !this.#spec.shared;
 
     const [permits, capacity] = this.#spec.permits ?? [1, 1];
-    return capacity === (this.#isDowngraded ? 1 : permits);
+    return capacity === permits;
   }
 
   downgrade(): Promise<void> {
-    this.#isDowngraded = true; // also if the response does not arrive
+    // This applies even if the response does not arrive.
+    const { permits, shared } = this.#spec;
+    if (permits) this.#spec = { ...this.#spec, permits: [1, permits[1]] };
+    if (shared === false) this.#spec = { ...this.#spec, shared: true };
+
     return this.#change(protocol.downgradeRequest(this.#id));
   }
 
@@ -306,6 +335,10 @@ export class Hold implements Held, Subscriber {
     this.check();
     if (!connection.canDetach)
       throw new UnsupportedError("a lock cannot be detached with a fallback");
+    if (this.entries > 1) {
+      const name = JSON.stringify(this.name);
+      throw new InvalidRequestError(`${name} cannot be detached while an inner entry is open`);
+    }
 
     // Replace this hold as the subscriber. From here on, a loss does not abort the signal, and only
     // supplies the reason for this call's error.
@@ -344,7 +377,7 @@ export class Hold implements Held, Subscriber {
 
   async [Symbol.asyncDispose](): Promise<void> {
     // A second error would wrap the one from `check` in a `SuppressedError`.
-    await (this.#isLossThrown ? this.finish() : this.release());
+    await (this.isLossThrown ? this.finish() : this.release());
   }
 
   /** Releases the lock, and never rejects. Afterwards, `loss` is final. */
@@ -434,7 +467,7 @@ export class Hold implements Held, Subscriber {
   }
 
   #notHeld(): LostError {
-    this.#isLossThrown = true;
+    this.isLossThrown = true;
     return this.#endReason();
   }
 

@@ -1,13 +1,14 @@
 // The handle of a lock of any kind, and of an election.
 
 import { Acquisition, type Target } from "./acquisition.js";
+import { runInBlock } from "./blocks.js";
 import { readLock, type ClaimInfo, type LockInfo, type WireLock } from "./claims.js";
-import type { Connection } from "./connection.js";
-import { BusyError } from "./errors.js";
+import { BusyError, InvalidRequestError } from "./errors.js";
 import type { Held } from "./held.js";
 import type { Hold } from "./hold.js";
-import { invalid, object, type LockOptions } from "./options.js";
-import { inspectRequest } from "./protocol.js";
+import { invalid, object, override, wireOptionsOf, type LockOptions } from "./options.js";
+import { inspectRequest, type Message } from "./protocol.js";
+import { Entry, InnerHeld, reenter } from "./reentrancy.js";
 import type { Session } from "./session.js";
 import { watch } from "./watch.js";
 
@@ -26,7 +27,7 @@ export class Lock<H extends Held = Held> {
     this.name = target.name;
     this.#session = session;
     this.#target = target;
-    this.#options = object(options);
+    this.#options = options;
   }
 
   /**
@@ -44,47 +45,72 @@ export class Lock<H extends Held = Held> {
     const work = hasNoOptions ? first : second;
     if (typeof work !== "function") throw invalid("the last argument", "the callback", work);
 
-    const acquisition = this.#acquisition(hasNoOptions ? {} : first);
-    return await acquisition.run(
-      (hold, connection) => perform(work as Work<T>, hold, connection),
+    const options = hasNoOptions ? this.#options : override(this.#options, first);
+    const inner = this.#reenter(options);
+    if (inner)
+      return await perform(() => (work as Work<T>)(new InnerHeld(inner)), inner.hold, inner);
+
+    return await new Acquisition(this.#session, this.#target, options).run(
+      (hold) =>
+        performReported(work as Work<T>, hold, options.reentrant ? new Entry(hold) : undefined),
       this.#busy,
     );
   }
 
   /** Waits for the lock. Rejects with a `BusyError` after the timeout. */
   async acquire(options: LockOptions = {}): Promise<H> {
-    return (await this.#acquisition(options).run<Held>((hold) => hold, this.#busy)) as H;
+    return (await this.#acquire(options, this.#busy)) as H;
   }
 
   /** Resolves with `null` if the lock is busy. Waits only if this call has a `timeout`. */
   async tryAcquire(options: LockOptions = {}): Promise<H | null> {
-    const acquisition = this.#acquisition({ ...object(options), timeout: options.timeout ?? 0 });
-    const held = await acquisition.run<Held | null>(
-      (hold) => hold,
-      () => null,
-    );
-    return held as H | null;
+    const timed = { ...object(options), timeout: options.timeout ?? 0 };
+    return (await this.#acquire(timed, () => null)) as H | null;
   }
 
-  #acquisition(options: LockOptions): Acquisition {
-    let all = this.#options;
-    for (const key of Object.keys(object(options)) as (keyof LockOptions)[]) {
-      if (options[key] !== undefined) all = { ...all, [key]: options[key] };
+  #acquire(own: LockOptions, onBusy: (response: Message) => null): Promise<Held | null> {
+    const options = override(this.#options, own);
+    const inner = this.#reenter(options);
+    if (inner) return Promise.resolve(new InnerHeld(inner));
+
+    const acquisition = new Acquisition(this.#session, this.#target, options);
+    return acquisition.run<Held | null>((hold) => hold, onBusy);
+  }
+
+  /** Returns an entry of the hold that an enclosing block has, if this call may share it. */
+  #reenter(options: LockOptions): Entry | undefined {
+    if (!options.reentrant) return undefined;
+    if (this.#target.spec.members) {
+      throw new InvalidRequestError(
+        "a pool cannot be re-entrant: each acquire takes another member",
+      );
     }
-    return new Acquisition(this.#session, this.#target, all);
+
+    wireOptionsOf(options); // an inner call rejects what an outer one would
+    options.signal?.throwIfAborted();
+    return reenter(this.#session, this.#target.spec);
   }
 
-  readonly #busy = (): never => {
-    throw new BusyError(this.name, this.#target.spec.members?.length, this.#target.spec.count);
+  readonly #busy = (response: Message): never => {
+    const { members, count } = this.#target.spec;
+    throw new BusyError(this.name, members?.length, count, response);
   };
 }
 
-/** @internal Runs `work`, and releases the lock. */
-export async function perform<T>(work: Work<T>, hold: Hold, connection: Connection): Promise<T> {
+/** @internal Runs `work` under a new hold, in the context that its listener chooses. */
+export function performReported<T>(work: Work<T>, hold: Hold, entry?: Entry): Promise<T> {
+  return perform(() => (hold.report ? hold.report.perform(work, hold) : work(hold)), hold, entry);
+}
+
+/** Runs `work` as a block, and then ends its entry, or releases the lock if it has none. */
+async function perform<T>(work: () => T | PromiseLike<T>, hold: Hold, entry?: Entry): Promise<T> {
+  const { connection } = hold;
+  const block = { hold, entry, isRunning: true };
+
   let result: T;
   connection.ref(); // keeps the process alive even if `work` waits only for the loss
   try {
-    result = await (hold.report ? hold.report.perform(work, hold) : work(hold));
+    result = await runInBlock(block, work);
   } catch (error) {
     hold.finishesJob = false; // with `keepOnFailure`, the lock then stays for another `resume`
 
@@ -92,7 +118,8 @@ export async function perform<T>(work: Work<T>, hold: Hold, connection: Connecti
     const { name, cause } = Object(error) as Partial<Error>;
     throw hold.loss && name === "AbortError" && cause === hold.loss ? hold.loss : error;
   } finally {
-    await hold.finish();
+    block.isRunning = false;
+    await (entry ? entry.end() : hold.finish());
     connection.unref();
   }
 

@@ -4,14 +4,16 @@ import type { Target } from "./acquisition.js";
 import { readLock, type LockInfo, type WireLock } from "./claims.js";
 import { InvalidRequestError } from "./errors.js";
 import type { Held, HeldMember, HeldMembers } from "./held.js";
-import { Election, Lock, perform, type Work } from "./lock.js";
+import { Election, Lock, performReported, type Work } from "./lock.js";
 import {
   count,
+  defaultsOf,
   flag,
   invalid,
   memberCountOf,
   membersOf,
   object,
+  override,
   settingsOf,
   text,
 } from "./options.js";
@@ -28,16 +30,29 @@ import { Session } from "./session.js";
  * with its first request, and never keeps the process alive while it is idle.
  */
 export function connect(url?: string | URL, options: ConnectOptions = {}): Locks {
-  return new Locks(new Session(settingsOf(url, options), options.listener));
+  const settings = settingsOf(url, options);
+  const defaults = defaultsOf(options);
+  return new Locks(new Session(settings, options.listener), defaults);
 }
+
+/** The defaults of a client that an election ignores. */
+const NOT_FOR_LEADERS: LockOptions = {
+  timeout: undefined,
+  maxHold: undefined,
+  minHold: undefined,
+  silence: undefined,
+  reentrant: undefined,
+};
 
 /** The locks of one store. Where a method takes `names`, an array stands for `lockAll`. */
 export class Locks implements AsyncDisposable {
   readonly #session: Session;
+  readonly #defaults: LockOptions;
 
   /** @internal */
-  constructor(session: Session) {
+  constructor(session: Session, defaults: LockOptions) {
     this.#session = session;
+    this.#defaults = defaults;
   }
 
   /** Runs `work` under a mutex. See {@link Lock.using}. */
@@ -85,14 +100,14 @@ export class Locks implements AsyncDisposable {
       );
     }
 
-    return await resume<T | Held>(this.#session, ticket, options, (hold, connection) =>
-      work ? perform(work, hold, connection) : hold,
+    return await resume<T | Held>(this.#session, ticket, options, (hold) =>
+      work ? performReported(work, hold) : hold,
     );
   }
 
   /** Returns a mutex: a lock with one holder at a time. */
   lock(name: string, options: LockOptions = {}): Lock {
-    return new Lock(this.#session, target(name), options);
+    return this.#lock(target(name), options);
   }
 
   /** Returns a semaphore with `capacity` permits, of which each holder takes `permits`, or one. */
@@ -103,17 +118,17 @@ export class Locks implements AsyncDisposable {
   ): Lock {
     const { permits = 1, ...rest } = object(options);
     const share: [number, number] = [count("permits", permits), count("the capacity", capacity)];
-    return new Lock(this.#session, target(name, { permits: share }), rest);
+    return this.#lock(target(name, { permits: share }), rest);
   }
 
   /** Returns a lock that readers share, while the `writeLock` of the same name waits. */
   readLock(name: string, options: LockOptions = {}): Lock {
-    return new Lock(this.#session, target(name, { shared: true }), options);
+    return this.#lock(target(name, { shared: true }), options);
   }
 
   /** Returns a lock that excludes the readers and the other writers of the same name. */
   writeLock(name: string, options: LockOptions = {}): Lock {
-    return new Lock(this.#session, target(name, { shared: false }), options);
+    return this.#lock(target(name, { shared: false }), options);
   }
 
   /**
@@ -133,7 +148,7 @@ export class Locks implements AsyncDisposable {
 
     const spec = { names: unique, shared: shared === undefined ? shared : flag("shared", shared) };
     const set = { name: nameOfSet(unique), first, spec, encodedSpec: encodeSpec(spec) };
-    return new Lock(this.#session, set, rest);
+    return this.#lock(set, rest);
   }
 
   /**
@@ -160,12 +175,16 @@ export class Locks implements AsyncDisposable {
     const { count: wanted, ...rest } = object(options);
     const unique = membersOf(members);
     const kind = { members: unique, count: memberCountOf(wanted, unique.length) };
-    return new Lock(this.#session, target(name, kind), rest);
+    const defaults = { ...this.#defaults, reentrant: undefined };
+    return new Lock(this.#session, target(name, kind), override(defaults, rest));
   }
 
   /** Returns a lock whose holder is the leader. */
   election(name: string, options: LockOptions = {}): Election {
-    return new Election(this.#session, target(name), options);
+    // Defaults for short work would make a candidate give up, and a leader step down.
+    const defaults = { ...this.#defaults, ...NOT_FOR_LEADERS };
+    const election = { ...target(name), isElection: true };
+    return new Election(this.#session, election, override(defaults, options));
   }
 
   /** Resolves with every lock in use, sorted by name; on Redis, up to a second late. */
@@ -204,6 +223,10 @@ export class Locks implements AsyncDisposable {
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
+  }
+
+  #lock(target: Target, options: LockOptions): Lock {
+    return new Lock(this.#session, target, override(this.#defaults, options));
   }
 
   #mutex(names: string | readonly string[]): Lock {

@@ -20,6 +20,13 @@ export interface ConnectOptions {
   listener?: LockListener | undefined;
   /** Is called before the agent opens a connection to the store, as for a rotated password. */
   credentials?: CredentialProvider | undefined;
+  /**
+   * Options for every lock, which a lock or a call can override. `Infinity` lifts a limit.
+   *
+   * An election ignores `timeout`, `maxHold`, `minHold`, `silence` and `reentrant`. A pool ignores
+   * `reentrant`, and `resume` takes no default.
+   */
+  defaults?: LockOptions | undefined;
 }
 
 export interface ResumeOptions {
@@ -65,9 +72,32 @@ export interface LockOptions {
   fsync?: boolean | undefined;
   /** Free-form label of at most 256 bytes. Default: that of `connect()`. */
   label?: string | undefined;
+  /**
+   * Lets a call inside the callback of `using` share that hold instead of waiting for it. Both need
+   * this option, the same kind of lock and the same client. Default: `false`.
+   *
+   * It follows `AsyncLocalStorage`, so **parallel calls inside the callback all enter**. The lock is
+   * released when the last of them has ended. A hold from `acquire` has no callback, so it is not shared.
+   */
+  reentrant?: boolean | undefined;
 }
 
-/** @internal Validates the options, and returns all but `timeout` and `signal`. */
+/** @internal Returns `base` with those of `options` that are not `undefined`. */
+export function override(base: LockOptions, options: LockOptions): LockOptions {
+  let all = base;
+  for (const key of Object.keys(object(options)) as (keyof LockOptions)[]) {
+    if (options[key] !== undefined) all = { ...all, [key]: options[key] };
+  }
+  return all;
+}
+
+/** @internal Validates the defaults of a client, and returns a copy. */
+export function defaultsOf({ defaults = {} }: ConnectOptions): LockOptions {
+  wireOptionsOf(object(defaults));
+  return { ...defaults };
+}
+
+/** @internal Validates the options, and returns those that the agent gets. */
 export function wireOptionsOf(options: LockOptions): WireOptions {
   const wire: WireOptions = {};
 
@@ -77,6 +107,7 @@ export function wireOptionsOf(options: LockOptions): WireOptions {
 
     if (key === "timeout") limit(key, value);
     else if (key === "signal") abortSignal(value);
+    else if (key === "reentrant") flag(key, value);
     else if (key === "ttl") wire.ttl_ms = duration(key, value);
     else if (key === "maxHold") wire.max_hold_ms = limit(key, value);
     else if (key === "minHold") wire.min_hold_ms = duration(key, value);
@@ -141,7 +172,7 @@ export function settingsOf(url: unknown, options: ConnectOptions): Settings {
   if (listener !== undefined && typeof listener !== "object") {
     throw invalid("listener", "an object such as openTelemetry()", listener);
   }
-  for (const key of Object.keys(rest)) {
+  for (const key of Object.keys(rest).filter((each) => each !== "defaults")) {
     throw new InvalidRequestError(`connect() has no option ${inspect(key)}`);
   }
 

@@ -39,6 +39,7 @@ export interface Message {
   min_hold_ms?: number;
   for_ms?: number;
   warnings?: string[];
+  warning?: string;
   capacities?: { name: string; in_use: number; wanted: number }[];
   lost?: number;
   why?: string;
@@ -79,7 +80,7 @@ const PROTOCOL_VERSION = 2;
 const HELLO_ID = 1;
 
 export function helloRequest(settings: object): string {
-  return encode({ do: "hello", version: PROTOCOL_VERSION, ...settings });
+  return encode({ do: "hello", version: PROTOCOL_VERSION, waits: true, ...settings });
 }
 
 /** Returns the error that ends a connection, given the response to its `hello`. */
@@ -121,6 +122,23 @@ export function acquireRequest(encodedSpec: string, options: WireOptions): strin
 export function acquireAttempt(request: string, wait: number, label: string | undefined): string {
   const waitField = wait < Infinity ? `,"wait_ms":${Math.ceil(wait)}` : "";
   return request + waitField + field("label", label);
+}
+
+/** Answers the code `under_run`. No wait blocks the main thread, so the agent only warns. */
+export function acquireUnderRun(attempt: string): string {
+  return attempt + field("main_thread", false);
+}
+
+/** The agent's limit for the holds of a `waiting`. */
+const MAX_WAITING_HOLDS = 64;
+
+/** Says which holds an `acquire` is likely to block. `standby` marks the wait of an election. */
+export function waitingRequest(
+  wait: number,
+  holds: { name: string; token: string }[],
+  standby: boolean,
+): string {
+  return fieldsOf({ do: "waiting", wait, holds: holds.slice(0, MAX_WAITING_HOLDS), standby });
 }
 
 export function resumeRequest(

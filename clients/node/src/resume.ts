@@ -3,7 +3,6 @@
 // It sends one `resume` request. Unlike an acquire, it is never retried. If it fails or is
 // cancelled, the lock is detached again so that the ticket stays valid, unless the lock was lost.
 
-import type { Connection } from "./connection.js";
 import { BusyError, LostError } from "./errors.js";
 import { Hold } from "./hold.js";
 import { causeOf, Report } from "./listener.js";
@@ -16,7 +15,7 @@ export async function resume<T>(
   session: Session,
   ticket: string,
   options: ResumeOptions,
-  onGrant: (hold: Hold, connection: Connection) => T | Promise<T>,
+  onGrant: (hold: Hold) => T | Promise<T>,
 ): Promise<T> {
   const request = resumeRequest(text("the ticket", ticket), resumeOptionsOf(options));
   const { signal, timeout, keepOnFailure = false } = options;
@@ -73,7 +72,7 @@ export async function resume<T>(
     hold.abandon(false);
     throw loss;
   }
-  return onGrant(hold, connection);
+  return onGrant(hold);
 }
 
 function failureOf(response: Message): Error {

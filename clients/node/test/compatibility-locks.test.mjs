@@ -39,6 +39,15 @@ test("a lock with all its options", async () => {
   assert.equal((await locks.inspect("all")).holders[0].state, "cooldown");
 });
 
+test("defaults, and a re-entrant lock", async () => {
+  const client = connect(url, { defaults: { timeout: HOUR, maxHold: HOUR, reentrant: true } });
+
+  await client.using("again", { maxHold: Infinity }, async (outer) => {
+    assert.equal(await client.using("again", (inner) => inner.token), outer.token);
+    assert.equal(await client.tryAcquire("again", { reentrant: false }), null);
+  });
+});
+
 test("every way to acquire and release", async () => {
   const token = (held) => held.token;
   const first = await locks.acquire("ways", { minHold: HOUR });

@@ -20,9 +20,12 @@ let url, locks;
 const lockObjects = new Map();
 const holds = new Map();
 const waits = new Map();
+const nests = new Map();
 
 const print = (message) => process.stdout.write(`${JSON.stringify(message)}\n`);
 const timeLeft = (held) => ({ at: Date.now() / 1000, left_ms: held.left });
+
+process.on("warning", ({ message }) => print({ warning: message }));
 
 function granted(held) {
   const { name, member } = held;
@@ -32,12 +35,15 @@ function granted(held) {
 function lockOf(client, { kind, name, capacity, members, ttl_ms: ttl, wait_ms: timeout, ...rest }) {
   const { max_hold_ms: maxHold, min_hold_ms: minHold, silence_ms: silence } = rest;
   const options = { ttl, timeout, maxHold, minHold, silence };
-  const key = JSON.stringify([kind, name, capacity, members, options]);
+  const key = JSON.stringify([kind, name, rest.names, capacity, members, options]);
   const known = client === locks ? lockObjects : new Map();
   if (known.has(key)) return known.get(key);
   if (kind === "semaphore") known.set(key, client.semaphore(name, capacity, options));
   else if (kind === "pool") known.set(key, client.pool(name, members, options));
   else if (kind === "election") known.set(key, client.election(name, options));
+  else if (kind === "read") known.set(key, client.readLock(name, options));
+  else if (kind === "write") known.set(key, client.writeLock(name, options));
+  else if (kind === "set") known.set(key, client.lockAll(rest.names, options));
   else known.set(key, client.lock(name, options));
   return known.get(key);
 }
@@ -68,10 +74,67 @@ function enter({ id, signal }, using) {
   });
 }
 
+/**
+ * The ways to wait inside a hold. Each `run` calls `inner` under the outer lock, and passes it the
+ * function that ends the outer hold early. It resolves once that hold has ended.
+ */
+const WAYS = {
+  using: {
+    makes: "likely",
+    run: (lock, inner) => lock.using((held) => inner(() => held.release())),
+  },
+  "fire and forget": {
+    makes: "likely",
+    run: (lock, inner) =>
+      lock.using(() => new Promise((leave) => void inner(leave).finally(leave))),
+  },
+  race: {
+    makes: "likely",
+    run: (lock, inner) =>
+      lock.using(() => {
+        const timer = Promise.withResolvers();
+        return Promise.race([inner(timer.resolve), timer.promise]);
+      }),
+  },
+  handle: {
+    makes: "unrelated",
+    async run(lock, inner) {
+      const held = await lock.acquire();
+      await inner(() => held.release());
+      await held.release();
+    },
+  },
+};
+
+/** Answers from inside the block, which then waits for the command `enter`. */
+function nest(command) {
+  return new Promise((answer, fail) => {
+    const entered = Promise.withResolvers();
+
+    const done = WAYS[command.way].run(lockOf(locks, command), (leave) => {
+      const inner = entered.promise.then((enter) => lockOf(locks, enter).using(() => {}));
+      nests.set(command.id, { enter: entered.resolve, inner, leave, done });
+      answer({ result: "held" });
+      return Promise.allSettled([inner]);
+    });
+    done.catch(fail);
+  });
+}
+
 const commands = {
   connect(command) {
     locks = leasehold.connect((url = command.url));
-    return { result: "ok", cannot: ["fork", "silence"] };
+    const ways = Object.entries(WAYS).map(([name, { makes }]) => [name, makes]);
+    return { result: "ok", cannot: ["fork", "silence"], ways: Object.fromEntries(ways) };
+  },
+
+  nest,
+
+  async enter(command) {
+    const { enter, inner, done } = nests.get(command.hold);
+    enter(command);
+    await inner.finally(() => done);
+    return { result: "ok" };
   },
 
   acquire(command) {
@@ -104,6 +167,11 @@ const commands = {
   },
 
   async release(command) {
+    if (nests.has(command.hold)) {
+      await nests.get(command.hold).leave();
+      return { result: "released" };
+    }
+
     const { leave, raise, done } = holds.get(command.hold);
     if (command.throw) raise(new Thrown());
     else leave();

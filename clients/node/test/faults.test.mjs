@@ -186,6 +186,20 @@ describe("faults", { concurrency: true }, () => {
     await assert.rejects(locks.acquire("never"), { name: "UnavailableError" });
   });
 
+  test("a candidate keeps waiting for a store that never answers, with a warning", async () => {
+    const store = await storeThatIsDown();
+    const warnings = [];
+    process.on("warning", ({ message }) => warnings.push(message));
+
+    const term = connect(store.url)
+      .election("late")
+      .lead(() => "led");
+    await until(() => warnings.some((text) => text.includes('election "late" keeps waiting')));
+    store.isUp = true;
+
+    assert.equal(await term, "led");
+  });
+
   test("a cancelled wait does not count as an answer of the store", async () => {
     const locks = connect((await storeThatIsDown()).url);
     const cancelled = locks.acquire("never", { signal: AbortSignal.timeout(1) });
