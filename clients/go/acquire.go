@@ -40,6 +40,8 @@ type acquisition struct {
 	timeout time.Duration
 	// invalid is the error of an option, which has no other way to return one.
 	invalid error
+	// isElection is true for a candidate, which is meant to wait for long.
+	isElection bool
 
 	// began and until are the start and the deadline of the whole wait, across all attempts.
 	began, until time.Duration
@@ -51,6 +53,9 @@ type acquisition struct {
 
 func (c *Client) acquire(ctx context.Context, target request, opts []Option) (*Hold, error) {
 	a := &acquisition{client: c, request: acquireRequest(target, c.label), timeout: never}
+	for _, opt := range c.defaults {
+		opt(a)
+	}
 	for _, opt := range opts {
 		opt(a)
 	}
@@ -149,7 +154,20 @@ func (a *acquisition) attempt(ctx context.Context) (*Hold, error) {
 
 	// The hold is registered first, since its loss may follow the grant at once.
 	hold := newHold(ctx, a.client, conn, &a.request)
-	reply := a.wait(ctx, conn.request(hold.id, body, max(a.until, sent+firstConnectTimeout)))
+	isUnderRun := a.request.MainThread != nil
+	a.request.MainThread = nil
+	reply := a.wait(ctx, hold, conn.request(hold.id, body, max(a.until, sent+firstConnectTimeout)))
+	if isUnderRun {
+		conn.warnings.flush() // a program that skips its work may exit at once
+	}
+
+	if reply.Code == codeUnderRun && !isUnderRun {
+		// The run waits for this process, which waits for this call only on its main goroutine.
+		conn.forget(hold.id)
+		conn.warnings.client.Store(a.client)
+		a.request.MainThread = new(isMainGoroutine())
+		return nil, nil
+	}
 	if reply.err != nil {
 		a.abandon(hold)
 		return nil, a.prepareRetry(ctx, conn, sent, reply)
@@ -158,7 +176,7 @@ func (a *acquisition) attempt(ctx context.Context) (*Hold, error) {
 	a.client.noteStoreResponse(reply)
 	if reply.Busy {
 		conn.forget(hold.id)
-		return nil, a.busy()
+		return nil, a.busy(reply)
 	}
 
 	if a.request.Members != nil {
@@ -202,7 +220,7 @@ func (a *acquisition) prepareRetry(ctx context.Context, conn *connection, sent t
 }
 
 // wait returns the response to an acquire or a resume, or a stand-in with the error that ended the wait.
-func (a *acquisition) wait(ctx context.Context, replies <-chan *response) *response {
+func (a *acquisition) wait(ctx context.Context, hold *Hold, replies <-chan *response) *response {
 	// Without a timeout, a wrong URL would look like a lock that is busy forever. So if the store
 	// has never responded, ping it after firstContactTimeout.
 	var probe <-chan time.Time
@@ -210,10 +228,23 @@ func (a *acquisition) wait(ctx context.Context, replies <-chan *response) *respo
 		probe = time.After(a.began + firstContactTimeout - now())
 	}
 
+	// Most requests end before the connection's next sweep, and so need no timer for their report.
+	var swept <-chan struct{}
+	var report <-chan time.Time
+	sent := now()
+	if a.request.Ticket == nil && a.until-sent > maxUnreportedTimeout {
+		swept = *hold.conn.nextSweep.Load()
+	}
+
 	for {
 		select {
 		case reply := <-replies:
 			return a.unlessLate(ctx, reply)
+		case <-swept:
+			swept = nil
+			report = time.After(sent + reportDelay - now())
+		case <-report:
+			a.reportWait(ctx, hold)
 		case <-a.client.closed:
 			return &response{err: ErrClosed}
 		case <-ctx.Done():
@@ -222,9 +253,14 @@ func (a *acquisition) wait(ctx context.Context, replies <-chan *response) *respo
 			// The request keeps its queue entry meanwhile.
 			err := a.client.Ping(ctx)
 			isUnreachable := errors.Is(err, ErrUnavailable) && !a.client.hasSeenStore.Load()
-			if isUnreachable && len(replies) == 0 {
+			if !isUnreachable || len(replies) > 0 {
+				continue
+			}
+			if !a.isElection {
 				return &response{err: err}
 			}
+			a.client.log().WarnContext(ctx, "leasehold: the election keeps waiting for a store that has never responded, "+
+				"so its URL may be wrong", "lock", hold.name, "error", err)
 		}
 	}
 }
@@ -322,7 +358,8 @@ func (a *acquisition) earliestMaxHoldAt(sent time.Duration) time.Duration {
 // backOff sleeps before another agent is tried, or returns err if there is no point in that.
 func (a *acquisition) backOff(ctx context.Context, err error, hasResponded bool) error {
 	until := a.until
-	if until == never && !a.client.hasSeenStore.Load() {
+	waitsForStore := a.isElection && hasResponded
+	if until == never && !a.client.hasSeenStore.Load() && !waitsForStore {
 		until = a.began + firstContactTimeout
 	}
 
@@ -350,18 +387,27 @@ func (a *acquisition) backOff(ctx context.Context, err error, hasResponded bool)
 	return nil
 }
 
-func (a *acquisition) busy() error {
+func (a *acquisition) busy(reply *response) error {
+	if reply.Why == "" {
+		return errorf(ErrBusy, "%s", a.describeBusy(reply.Name))
+	}
+	return errorf(ErrBusy, "%s: %s", a.describeBusy(reply.Name), reply.Why)
+}
+
+// describeBusy gets the lock that the wait ended at, if the agent has named it.
+func (a *acquisition) describeBusy(last string) string {
 	names := a.request.names()
-	if count := a.request.Count; count > 1 {
-		return errorf(ErrBusy, "fewer than %d members of the pool %q (size %d) are free", count, names[0], len(a.request.Members))
+	switch count, size := a.request.Count, len(a.request.Members); {
+	case count > 1:
+		return fmt.Sprintf("fewer than %d members of the pool %q (size %d) are free", count, names[0], size)
+	case size > 0:
+		return fmt.Sprintf("no member of the pool %q (size %d) is free", names[0], size)
+	case len(names) == 1:
+		return fmt.Sprintf("the lock %q is busy", names[0])
+	case last != "":
+		return fmt.Sprintf("the lock %q, one of a set of %d, is busy", last, len(names))
 	}
-	if size := len(a.request.Members); size > 0 {
-		return errorf(ErrBusy, "no member of the pool %q (size %d) is free", names[0], size)
-	}
-	if len(names) > 1 {
-		return errorf(ErrBusy, "the lock %q, or one of the %d requested with it, is busy", names[0], len(names)-1)
-	}
-	return errorf(ErrBusy, "the lock %q is busy", names[0])
+	return fmt.Sprintf("the lock %q, or one of the %d requested with it, is busy", names[0], len(names)-1)
 }
 
 // withDeadline wraps err so that it also matches context.DeadlineExceeded, if the wait lasted until

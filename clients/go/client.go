@@ -7,7 +7,8 @@
 //
 //	import _ "github.com/OWNER/leasehold-go-binary"
 //
-// Locks are not reentrant: as with [sync.Mutex], a second Lock waits for the first to be released.
+// Locks are not reentrant: as with [sync.Mutex], a second Lock waits for the first to be released. If
+// calls of [Hold.Do] without a timeout wait for each other or for themselves, one gets [ErrDeadlock].
 package leasehold
 
 import (
@@ -32,6 +33,7 @@ type Client struct {
 	logger      *slog.Logger
 	listener    Listener
 	credentials CredentialProvider
+	defaults    []Option
 	closed      chan struct{}
 
 	hasSeenStore atomic.Bool
@@ -53,6 +55,9 @@ func Connect(url string, opts ...ClientOption) (*Client, error) {
 	for _, opt := range opts {
 		opt(&config)
 	}
+	if err := validateDefaults(config.defaults); err != nil {
+		return nil, err
+	}
 	endpoint, err := findAgent(config)
 	if err != nil {
 		return nil, err
@@ -71,7 +76,7 @@ func Connect(url string, opts ...ClientOption) (*Client, error) {
 
 	client := &Client{
 		link: joinLink(hello, endpoint), closed: newSignal(),
-		logger: config.logger, listener: config.listener, credentials: config.credentials,
+		logger: config.logger, listener: config.listener, credentials: config.credentials, defaults: config.defaults,
 	}
 	if client.link.hello.Label == "" {
 		client.label = config.label

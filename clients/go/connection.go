@@ -57,6 +57,9 @@ type connection struct {
 	hasHungUp atomic.Bool
 	// lines counts the messages of the agent.
 	lines atomic.Uint64
+	// nextSweep is closed and replaced by each sweep.
+	nextSweep atomic.Pointer[chan struct{}]
+	warnings  warningQueue
 
 	// mu guards the fields below. A hold locks it while it has its own mutex, so calling a hold's
 	// method under mu could deadlock.
@@ -70,7 +73,7 @@ type connection struct {
 	inFlight int
 }
 
-func openConnection(link *link, onDefaultStore func()) (*connection, error) {
+func openConnection(link *link, user *Client) (*connection, error) {
 	hello, err := link.hello.encode()
 	if err != nil {
 		return nil, err
@@ -85,7 +88,9 @@ func openConnection(link *link, onDefaultStore func()) (*connection, error) {
 		hasOutput: make(chan struct{}, 1), ended: make(chan struct{}),
 		calls: map[uint64]call{}, holds: map[uint64]*Hold{}, watches: map[uint64]func(*response){},
 	}
-	c.send(c.nextID(), hello, call{due: never, deliver: func(reply *response) { c.onHello(reply, onDefaultStore) }})
+	c.nextSweep.Store(new(make(chan struct{})))
+	c.warnings.client.Store(user)
+	c.send(c.nextID(), hello, call{due: never, deliver: func(reply *response) { c.onHello(reply, user.warnOfDefaultStore) }})
 
 	go c.write()
 	go c.read()
@@ -239,6 +244,8 @@ func (c *connection) dispatch(reply *response) {
 		hold.lose(reply.Reason, reply.Why)
 	case watch != nil:
 		watch(reply)
+	case reply.Warning != "":
+		c.warnings.add(reply.Warning)
 	}
 }
 
@@ -258,6 +265,7 @@ func (c *connection) sweep() {
 			return
 		}
 
+		close(*c.nextSweep.Swap(new(make(chan struct{}))))
 		isAnyHeld := c.superviseHolds()
 		isAnyOpen := c.expireCalls()
 		if latest := c.lines.Load(); latest != lines {

@@ -16,10 +16,21 @@ type Election struct {
 
 // Election returns the election called name. The options apply to each [Election.Lead].
 func (c *Client) Election(name string, opts ...Option) *Election {
-	return &Election{c, name, slices.Clone(opts)}
+	return &Election{c, name, slices.Concat([]Option{asCandidate}, opts)}
 }
 
-// Lead waits until this process leads, as [Client.Lock] does. The term lasts as long as the hold.
+// asCandidate lifts the client's defaults for short work, which would make a candidate give up, and a
+// leader step down.
+func asCandidate(a *acquisition) {
+	a.isElection = true
+	a.timeout = never
+	a.request.MaxHold = nil
+	a.request.MinHold = nil
+	a.request.Silence = 0
+}
+
+// Lead waits until this process leads, as [Client.Lock] does, but also for a store that has never
+// responded. The term lasts as long as the hold.
 func (e *Election) Lead(ctx context.Context) (*Hold, error) {
 	return e.client.Lock(ctx, e.name, e.opts...)
 }

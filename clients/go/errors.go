@@ -9,8 +9,11 @@ import (
 // The kinds of error, for [errors.Is]. A request that the store or the agent cannot perform matches
 // [errors.ErrUnsupported].
 var (
-	// ErrBusy means that others held the lock until the end of the wait.
+	// ErrBusy means that the lock was held until the end of the wait.
 	ErrBusy = errors.New("leasehold: the lock is busy")
+	// ErrDeadlock means that the wait was part of a cycle, and was chosen to end it. The message names
+	// each lock and holder. Release the locks that you hold before you retry. It does not match ErrBusy.
+	ErrDeadlock = errors.New("leasehold: deadlock")
 	// ErrLost means that the lock is no longer certain to be held. [LostError] has the reason.
 	ErrLost = errors.New("leasehold: the lock is lost")
 	// ErrStale means that a fence rejected the hold, since a newer holder has written. Such an error

@@ -175,6 +175,20 @@ func TestStoreThatNeverAnswersIsUnavailableAndNotBusy(t *testing.T) {
 	wantError(t, receive(t, withoutDeadline), leasehold.ErrUnavailable)
 }
 
+func TestCandidateKeepsWaitingForAStoreThatNeverAnswers(t *testing.T) {
+	t.Parallel()
+	url, isUp := gate(t, 0)
+	var log logBuffer
+	election := connect(t, url, log.option()).Election("a")
+	led := make(chan error, 1)
+
+	go func() { led <- errorOf(election.Lead(t.Context())) }()
+	log.await(t, "the election keeps waiting")
+	isUp.Store(true)
+
+	wantError(t, receive(t, led), nil)
+}
+
 func TestTimeoutShorterThanARoundTripIsNoOutage(t *testing.T) {
 	t.Parallel()
 	url, isUp := gate(t, 30*time.Millisecond)

@@ -188,7 +188,7 @@ func (h *Hold) Do(ctx context.Context, work func(context.Context, *Hold) error) 
 		return err
 	}
 
-	err = work(&inner, h)
+	runBlock(h, func() { err = work(&inner, h) })
 	hasSucceeded = err == nil
 	return err
 }
@@ -263,6 +263,9 @@ func (h *Hold) newContext(parent context.Context) holdContext {
 }
 
 func (c *holdContext) Value(key any) any {
+	if key == (holdContextKey{}) {
+		return c
+	}
 	if c.values != nil {
 		if value := c.values.Value(key); value != nil {
 			return value

@@ -65,7 +65,7 @@ func (l *link) connection(user *Client) (*connection, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.conn == nil || isClosed(l.conn.ended) {
-		conn, err := openConnection(l, user.warnOfDefaultStore)
+		conn, err := openConnection(l, user)
 		if err != nil {
 			return nil, err
 		}

@@ -34,8 +34,8 @@ type Attempt struct {
 	// Token is the fencing token of the first lock, from the grant on.
 	Token uint64
 	// Outcome is "granted" or the cause of a failure: "held" (busy, without waiting), "timeout",
-	// "cancelled", "unavailable", "config", "permission", "unsupported", "lost" or "other". In
-	// OnEnded, it is "released", "lost" or "detached".
+	// "cancelled", "unavailable", "config", "permission", "unsupported", "lost", "deadlock" or
+	// "other". In OnEnded, it is "released", "lost" or "detached".
 	Outcome string
 	// Reason is set if the hold was lost.
 	Reason Reason
@@ -129,6 +129,8 @@ func causeOf(err error, isNonBlocking bool) string {
 		return "permission"
 	case errors.Is(err, errors.ErrUnsupported):
 		return "unsupported"
+	case errors.Is(err, ErrDeadlock):
+		return "deadlock"
 	case errors.Is(err, ErrLost):
 		return "lost"
 	}

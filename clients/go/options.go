@@ -13,6 +13,7 @@ type clientConfig struct {
 	logger                           *slog.Logger
 	listener                         Listener
 	credentials                      CredentialProvider
+	defaults                         []Option
 }
 
 // WithAgent uses the shared agent that listens at socket, on Windows a named pipe. The default
@@ -56,6 +57,15 @@ func WithCredentials(provider CredentialProvider) ClientOption {
 	return func(c *clientConfig) { c.credentials = provider }
 }
 
+// WithDefaults sets options for every acquire, which its own options override. [WithoutTimeout],
+// [WithoutFsync] or a zero lifts a default. Options for one kind of lock, such as [WithPermits], are invalid.
+//
+// An election ignores the defaults of [WithTimeout], [WithMaxHold], [WithMinHold] and [WithSilence].
+// A resume takes no default.
+func WithDefaults(opts ...Option) ClientOption {
+	return func(c *clientConfig) { c.defaults = append(c.defaults, opts...) }
+}
+
 // An Option configures one acquire, of any kind of lock.
 type Option func(*acquisition)
 
@@ -64,6 +74,11 @@ type Option func(*acquisition)
 // wait.
 func WithTimeout(timeout time.Duration) Option {
 	return func(a *acquisition) { a.timeout = min(max(timeout, 0), maxDuration) }
+}
+
+// WithoutTimeout lifts a timeout of [WithDefaults], so that only the context bounds the wait.
+func WithoutTimeout() Option {
+	return func(a *acquisition) { a.timeout = never }
 }
 
 // WithTTL sets how long the lock outlives a crashed host: 400 ms to 24 h. The lock is renewed, so the
@@ -116,6 +131,11 @@ func WithFsync() Option {
 	return func(a *acquisition) { a.request.Fsync = true }
 }
 
+// WithoutFsync lifts a [WithFsync] of [WithDefaults].
+func WithoutFsync() Option {
+	return func(a *acquisition) { a.request.Fsync = false }
+}
+
 // WithLabel sets free-form text of up to 256 bytes, which others see as [ClaimInfo.Label].
 func WithLabel(label string) Option {
 	return func(a *acquisition) { a.request.Label = label }
@@ -166,6 +186,15 @@ func WithKeepOnFailure() Option {
 		}
 		a.request.KeepOnFailure = true
 	}
+}
+
+// validateDefaults applies the options to a mutex, which rejects those for another kind of lock.
+func validateDefaults(defaults []Option) error {
+	var mutex acquisition
+	for _, opt := range defaults {
+		opt(&mutex)
+	}
+	return mutex.invalid
 }
 
 func (a *acquisition) millis(option string, span time.Duration) int64 {

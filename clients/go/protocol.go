@@ -43,6 +43,8 @@ type request struct {
 	Fallback    string   `json:"fallback,omitempty"`
 	Credentials string   `json:"credentials,omitempty"`
 	NoFallback  bool     `json:"no_fallback,omitempty"`
+	Waits       bool     `json:"waits,omitempty"`
+	MainThread  *bool    `json:"main_thread,omitempty"` // only after the code under_run
 
 	Ticket        *string           `json:"ticket,omitempty"`
 	Instance      string            `json:"instance,omitempty"`
@@ -54,7 +56,7 @@ type request struct {
 // helloRequest opens a connection. The fallback "none" overrides that of the agent's environment.
 // providerID is empty unless the client has a credential provider.
 func helloRequest(url, fallback, label, providerID string) request {
-	hello := request{Do: "hello", Version: protocolVersion, URL: url, Label: label, Credentials: providerID}
+	hello := request{Do: "hello", Version: protocolVersion, URL: url, Label: label, Credentials: providerID, Waits: true}
 	identify(&hello)
 
 	if fallback == "none" {
@@ -129,6 +131,15 @@ func credentialsRequest(user, password string) ([]byte, error) {
 // keepCredentialsRequest is like credentialsRequest, but makes the agent keep the last password.
 func keepCredentialsRequest() []byte { return []byte(`{"do":"credentials","wait":true}`) }
 
+// waitingRequest says which holds an acquire blocks. A goroutine never gives up a wait by itself, so
+// the wait is certain.
+func waitingRequest(wait uint64, holds []blockedHold, isMainThread, isStandby bool) []byte {
+	body, _ := json.Marshal(map[string]any{ // these types cannot fail
+		"do": "waiting", "wait": wait, "certain": true, "holds": holds, "main_thread": isMainThread, "standby": isStandby,
+	})
+	return body
+}
+
 // checkRequest fetches the time that a hold has left.
 func checkRequest(hold uint64) []byte { return encodeForHold("check", hold, "") }
 
@@ -175,9 +186,10 @@ func appendLine(out []byte, id uint64, body []byte) []byte {
 
 // A response is any message from the agent, or the lack of one.
 type response struct {
-	ID    uint64 `json:"id"`
-	Lost  uint64 `json:"lost"`
-	Watch uint64 `json:"watch"`
+	ID      uint64 `json:"id"`
+	Lost    uint64 `json:"lost"`
+	Watch   uint64 `json:"watch"`
+	Warning string `json:"warning"`
 
 	ForMillis  int64                  `json:"for_ms"`
 	Token      uint64                 `json:"token,string"`
@@ -227,11 +239,16 @@ type response struct {
 	isUnsent bool
 }
 
-// codeUnknownField is the Code of an agent that does not know a field of a request.
-const codeUnknownField = "unknown_field"
+const (
+	// codeUnknownField is the Code of an agent that does not know a field of a request.
+	codeUnknownField = "unknown_field"
+	// codeUnderRun is the Code for a lock that a `leasehold run` above this process holds.
+	codeUnderRun = "under_run"
+)
 
 var errorKinds = map[string]error{
 	"config":      ErrInvalid,
+	"deadlock":    ErrDeadlock,
 	"lost":        ErrLost,
 	"permission":  ErrPermission,
 	"unavailable": ErrUnavailable,

@@ -52,6 +52,7 @@ func (a *acquisition) resume(ctx context.Context) (*Hold, error) {
 	}
 
 	a.began = now()
+	a.timeout = min(a.timeout, maxDuration) // the agent takes no unlimited wait for a resume
 	if wait := millis(a.timeout); wait > 0 {
 		a.request.Wait = &wait
 	}
@@ -67,7 +68,7 @@ func (a *acquisition) resume(ctx context.Context) (*Hold, error) {
 	hold := newHold(ctx, a.client, conn, &a.request)
 	sent := now()
 	hold.finishesJob.Store(a.request.KeepOnFailure)
-	reply := a.wait(ctx, conn.request(hold.id, body, sent+a.timeout+resumeTimeout))
+	reply := a.wait(ctx, hold, conn.request(hold.id, body, sent+a.timeout+resumeTimeout))
 	// Busy decides, since the agent may send an error beside it.
 	if reply.err != nil && !reply.Busy {
 		a.abandon(hold)

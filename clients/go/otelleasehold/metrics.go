@@ -14,7 +14,7 @@ import (
 var (
 	buckets          = []float64{0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1, 5, 15, 60, 300, 900, 3600}
 	expectedFailures = []string{"held", "timeout", "cancelled"}
-	errorCauses      = []string{"unavailable", "config", "permission", "unsupported", "lost", "other"}
+	errorCauses      = []string{"unavailable", "config", "permission", "unsupported", "lost", "deadlock", "other"}
 	lossCauses       = []string{"ended", "expired", "revoked", "store", "other"}
 
 	granted     = label("outcome", "granted")

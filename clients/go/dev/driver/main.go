@@ -10,6 +10,7 @@ import (
 	"os"
 	"runtime"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -19,8 +20,8 @@ import (
 type command struct {
 	ID, Hold, Capacity  int
 	Do, URL, Name, Kind string
-	Ticket              string
-	Members             []string
+	Ticket, Way         string
+	Members, Names      []string
 	Throw, Forget       bool
 	KeepOnFailure       bool `json:"keep_on_failure"`
 	NewClient           bool `json:"new_client"`
@@ -50,14 +51,16 @@ type driver struct {
 
 	mu     sync.Mutex
 	blocks map[int]*block
+	nests  map[int]*nest
 	output *json.Encoder
 }
 
 var errThrown = errors.New("the user's own error")
 
 func main() {
-	slog.SetLogLoggerLevel(slog.LevelError) // most scenarios lose a lock
-	d := &driver{blocks: map[int]*block{}, output: json.NewEncoder(os.Stdout)}
+	d := &driver{blocks: map[int]*block{}, nests: map[int]*nest{}, output: json.NewEncoder(os.Stdout)}
+	slog.SetDefault(slog.New(slog.NewTextHandler(warningWriter{d}, &slog.HandlerOptions{Level: slog.LevelWarn})))
+
 	for input := json.NewDecoder(os.Stdin); ; {
 		var c command
 		if input.Decode(&c) != nil {
@@ -69,8 +72,14 @@ func main() {
 			b.ctx, b.cancel = context.WithCancel(context.Background())
 			d.blocks[c.ID] = b
 		}
+		n := d.nests[c.Hold]
+		if c.Do == "nest" {
+			n = newNest()
+			d.nests[c.ID] = n
+		}
+
 		go func() {
-			reply := d.perform(c, b)
+			reply := d.perform(c, b, n)
 			if c.Forget {
 				runtime.GC()
 			}
@@ -88,13 +97,25 @@ func (d *driver) say(m message) {
 	}
 }
 
-func (d *driver) perform(c command, b *block) message {
+// A warningWriter passes each record of the log on to the suite.
+type warningWriter struct{ driver *driver }
+
+func (w warningWriter) Write(record []byte) (int, error) {
+	w.driver.say(message{"warning": strings.ReplaceAll(string(record), `\"`, `"`)})
+	return len(record), nil
+}
+
+func (d *driver) perform(c command, b *block, n *nest) message {
+	if n != nil {
+		return d.performNested(c, n)
+	}
+
 	var err error
 	switch c.Do {
 	case "connect":
 		d.url = c.URL
 		d.client, err = leasehold.Connect(c.URL)
-		return result(err, message{"result": "ok", "cannot": []string{"fork", "silence"}})
+		return result(err, message{"result": "ok", "cannot": []string{"fork", "silence"}, "ways": ways})
 	case "acquire", "resume":
 		return d.acquire(c, b)
 	case "status":
@@ -190,6 +211,12 @@ func lock(ctx context.Context, client *leasehold.Client, c command) (*leasehold.
 		return client.Semaphore(ctx, c.Name, c.Capacity, opts...)
 	case "pool":
 		return client.Pool(ctx, c.Name, c.Members, opts...)
+	case "read":
+		return client.ReadLock(ctx, c.Name, opts...)
+	case "write":
+		return client.WriteLock(ctx, c.Name, opts...)
+	case "set":
+		return client.LockAll(ctx, c.Names, opts...)
 	case "election":
 		return client.Election(c.Name, opts...).Lead(ctx)
 	default:
@@ -215,7 +242,9 @@ func result(err error, success message) message {
 	case errors.As(err, &lost):
 		return message{"result": "lost", "reason": lost.Reason}
 	case errors.Is(err, leasehold.ErrBusy):
-		return message{"result": "busy"}
+		return message{"result": "busy", "message": err.Error()}
+	case errors.Is(err, leasehold.ErrDeadlock):
+		return message{"result": "deadlock", "message": err.Error()}
 	case errors.Is(err, leasehold.ErrUnavailable):
 		return message{"result": "unavailable", "message": err.Error()}
 	case errors.Is(err, leasehold.ErrInvalid):
