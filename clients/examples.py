@@ -100,7 +100,6 @@ def run_examples(release: Path, language: str) -> bool:
             replace(pattern, source=CLIENTS / language, target=folder)
         if language == "java":
             remove_other_java_tests(folder)
-            port_worker_id_test(folder)
 
         results = [
             subprocess.run(command, shell=True, cwd=folder, stdin=subprocess.DEVNULL)
@@ -127,13 +126,6 @@ def remove_other_java_tests(folder: Path) -> None:
     for path in list(folder.glob("**/src/test/java/**/*.java")):
         if path.stem not in JAVA_TEST_CLASSES:
             path.unlink()
-
-
-def port_worker_id_test(folder: Path) -> None:
-    """Make a helper of that test non-static, or Java 25 does not let it create a local class."""
-    path = folder / "core/src/test/java/dev/leasehold/WorkerIdTest.java"
-    code = path.read_text().replace("static IdGenerator start(", "IdGenerator start(")
-    path.write_text(code.replace("Scenario.start(", "new Scenario().start("))
 
 
 def main() -> int:

@@ -21,11 +21,7 @@ struct UpgradeStep {
     after: &'static str,
 }
 
-const UPGRADE_STEPS: [UpgradeStep; 1] = [UpgradeStep {
-    page: "docs/internals/protocol.md",
-    before: "| leasehold agent |",
-    after: "| leasehold agent --url sqlite: |",
-}];
+const UPGRADE_STEPS: [UpgradeStep; 0] = [];
 
 impl GroupRun<'_> {
     pub(super) fn check_released_examples(&mut self) -> io::Result<Vec<Check>> {

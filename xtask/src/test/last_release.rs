@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-const VERSION: &str = "0.11.0";
-const COMMIT: &str = "cc7e1134";
+const VERSION: &str = "0.12.0";
+const COMMIT: &str = "5b5beb6b";
 
 /// The variable in which tests get the path of the last release's binary.
 pub const BINARY_VARIABLE: &str = "LEASEHOLD_LAST_RELEASE";
