@@ -7,6 +7,7 @@ use crate::support::{TestDir, code, err, wait_for};
 use leasehold::Client;
 use leasehold::internal::{Notice, StoreSnapshot};
 use leasehold_testkit::postgres::PostgresServer;
+use leasehold_testkit::redis::RedisServer;
 use leasehold_testkit::tool::Tool;
 use serde_json::{Value, json};
 use std::fs;
@@ -27,7 +28,7 @@ fn sqlite_files_keep_their_locks_and_tokens() {
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn redis_keys_keep_their_locks_and_tokens() {
     for commit in [
-        "f572e2c", "bebb3f0", "b25a8772", "3c8d29ff", "b395537d", "23ce09a3",
+        "f572e2c", "bebb3f0", "b25a8772", "3c8d29ff", "b395537d", "23ce09a3", "5b5beb6b",
     ] {
         let (store, _server) = RestoredStore::redis(&format!("{commit}-redis"));
 
@@ -214,6 +215,52 @@ fn overload_mark_is_read() {
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+fn pool_label_is_read() {
+    let (store, _server) = RestoredStore::redis("5b5beb6b-redis");
+
+    let locks = store.json(&["list", "--json"]);
+
+    let waiter = json!({"label": "render", "permits": 1});
+    let pool = json!({"name": "gpu", "pool_size": 2, "waiters": [waiter]});
+    assert_contains(&locks[0], &pool);
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+fn evicted_locks_are_restored_from_their_copies() {
+    let evicting = ["--maxmemory", "64mb", "--maxmemory-policy", "volatile-lru"];
+    let (mut store, server) = RestoredStore::redis_with("5b5beb6b-redis", &evicting);
+    store.url = server.plain_url();
+
+    for name in ["mutex", "reserved", "semaphore"] {
+        server.query(&format!("DEL leasehold:{name}"));
+        let output = store.output(&["run", name, "--wait", "0s", "--", "true"]);
+
+        assert_eq!(code(&output), 75, "{name}: {output:?}");
+        assert_eq!(
+            claim_ids(&store.inspect(name)["holders"]),
+            claim_ids(&store.stored_lock(name)["holders"])
+        );
+    }
+}
+
+/// The writer's server was flushed. One holder has restored its lock, and another has not answered.
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+fn open_recovery_closes_with_its_restored_lock_and_a_larger_token() {
+    let (mut store, server) = RestoredStore::redis("5b5beb6b-recovery");
+    store.url = server.plain_url();
+    let high: u64 = RedisServer::query(&server, &["HGET", "leasehold:\x01recovery", "high"]);
+
+    let token = store.next_token("new");
+
+    assert!(token > high, "{token}");
+    let output = store.output(&["run", "restored", "--wait", "0s", "--", "true"]);
+    assert_eq!(code(&output), 75, "{output:?}");
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn notices_are_read() {
     let (store, _server) = RestoredStore::redis("b25a8772-redis");
     let claim = |text: &str| text.parse().unwrap();
@@ -351,8 +398,12 @@ impl RestoredStore {
     }
 
     fn redis(folder: &str) -> (RestoredStore, Server) {
+        RestoredStore::redis_with(folder, &[])
+    }
+
+    fn redis_with(folder: &str, options: &[&str]) -> (RestoredStore, Server) {
         let dir = TestDir::new();
-        let server = Server::start(&dir, &[]);
+        let server = Server::start(&dir, options);
         for command in read(data_folder(folder).join("keys.redis")).lines() {
             server.query(command);
         }
@@ -371,7 +422,8 @@ impl RestoredStore {
 
         assert_contains(&self.json(&["list", "--json"]), &json!(stored));
 
-        for lock in stored {
+        // A pool is listed for its waiters, and its name is no lock.
+        for lock in stored.iter().filter(|lock| lock["pool_size"].is_null()) {
             let name = lock["name"].as_str().unwrap();
             let output = self.output(&["run", name, "--wait", "0s", "--", "true"]);
             assert_eq!(code(&output), 75, "{:?}: {output:?}", self.folder);
@@ -387,6 +439,12 @@ impl RestoredStore {
             .map(|holder| holder["token"].as_u64().unwrap())
             .max();
 
+        let token = self.next_token(name);
+
+        assert!(Some(token) > largest, "{:?}: {token}", self.folder);
+    }
+
+    fn next_token(&self, name: &str) -> u64 {
         let token = self.json(&[
             "run",
             name,
@@ -396,8 +454,7 @@ impl RestoredStore {
             "printenv",
             "LEASEHOLD_TOKEN",
         ]);
-
-        assert!(token.as_u64() > largest, "{:?}: {token}", self.folder);
+        token.as_u64().unwrap()
     }
 
     /// Returns the writer's own list, without the durations, which depend on the time of reading.
