@@ -52,13 +52,13 @@ pub fn of_rust_group(name: &str) -> Needs {
         | "demo" | "run" => &[&[Redis]],
         "common_mistakes" | "host_limits" => &[&[Redis, UserNamespaces]],
         "entrypoint" => &[&[UserNamespaces, Python]],
-        "agent_orphans" | "time_namespaces" => &[&[UserNamespaces]],
+        "agent_orphans" | "default_file" | "time_namespaces" => &[&[UserNamespaces]],
         "redis" => &[&[Redis, Lua]],
         "page" => &[&[Redis, Postgres, Chromium, Nginx]],
 
         "postgres" | "postgres_standby" => &[&[Postgres, Pgbouncer]],
         "libpq_tls" => &[&[Postgres, Openssl]],
-        "mysql" | "mysql_triggers" | "mysql_versions" => &[&[Mariadb]],
+        "mysql" | "mysql_snapshots" | "mysql_triggers" | "mysql_versions" => &[&[Mariadb]],
         "galera" => &[&[Mariadb, Galera]],
         "cross_process" | "nested" | "shared_store" => &[&[Redis, Postgres]],
         "databases" => &[&SQL],
@@ -85,6 +85,7 @@ pub fn of_rust_group(name: &str) -> Needs {
         "credentials" | "fallback" | "floods" | "records" | "rivals" | "slow_names" | "top"
         | "urls" | "waiting_tasks" => &[&DEBIAN_STORES],
         "ageing" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Faketime]],
+        "preferred_tls" => &[&SQL, &[Openssl, Pgbouncer]],
         "tls" => &[&DEBIAN_STORES, &[Openssl]],
         "tls_renewal" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Nginx, Openssl]],
         "conformance" | "kinds" | "network" | "pools" | "read_only" | "slow_lookups" | "stores"
@@ -101,6 +102,7 @@ pub fn of_rust_group(name: &str) -> Needs {
 pub fn of_python_file(name: &str, long: bool) -> Needs {
     let for_all_tests: &[Tool] = match name {
         "host" | "install" | "lease" => &[],
+        "applications" => &[Redis, Postgres, Mariadb],
         "backends" => &[Redis, Prometheus, Jaeger],
         "containers" => &[Redis, Node, Go, UserNamespaces],
         "containers_spring" => &[Redis, Maven, UserNamespaces],

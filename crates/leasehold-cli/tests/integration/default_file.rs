@@ -1,6 +1,7 @@
 //! A command without a URL: which file it uses, and when it refuses to.
 
-use crate::support::{TestDir, code, err};
+use crate::support::{TestDir, code, err, wait_for_file};
+use leasehold_testkit::tool::Tool;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::{Command, Output};
@@ -24,15 +25,78 @@ fn reserve(dir: &TestDir, state_home: Option<&str>) -> Output {
 
 #[test]
 fn shell_and_cron_share_their_locks_in_either_order() {
-    for (first, second, file) in [(SHELL, CRON, SHELL_FILE), (CRON, SHELL, CRON_FILE)] {
+    for (first, second) in [(SHELL, CRON), (CRON, SHELL)] {
         let dir = TestDir::new();
 
         let outputs = [first, second, first].map(|state_home| reserve(&dir, state_home));
 
         assert_eq!(outputs.each_ref().map(code), [0, 75, 75], "{outputs:?}");
         assert_eq!(err(&outputs[0]), "");
-        assert!(!dir.path(file).is_symlink());
+        let target = fs::read_link(dir.path(SHELL_FILE)).unwrap();
+        assert_eq!(target, dir.path(CRON_FILE));
     }
+}
+
+#[test]
+fn holder_outlasts_a_temporary_state_directory() {
+    for holder in [CRON, SHELL] {
+        let dir = TestDir::new();
+        let first_use = without_url(&dir, SHELL, "run test -- true").output();
+        assert_eq!(code(&first_use.unwrap()), 0);
+        let mut backup = without_url(&dir, holder, "run backup -- sh -c");
+        backup.arg("touch up; until test -e end; do sleep 0.05; done");
+        let mut backup = dir.start_command("backup", backup);
+        wait_for_file(&dir.path("up"));
+
+        fs::remove_dir_all(dir.path("state")).unwrap();
+
+        assert_eq!(code(&reserve(&dir, CRON)), 75);
+        fs::write(dir.path("end"), "").unwrap();
+        assert!(backup.wait().success());
+        assert_eq!(code(&reserve(&dir, CRON)), 0);
+    }
+}
+
+/// Creates the file under `state_home`, as for a user whose home is not writable.
+fn reserve_without_home(dir: &TestDir, state_home: Option<&str>) {
+    fs::write(dir.path("file"), "").unwrap();
+    let mut command = without_url(dir, state_home, "acquire backup -q --ttl 10m");
+
+    let output = command.env("HOME", dir.path("file")).output().unwrap();
+
+    assert_eq!((code(&output), &*err(&output)), (0, ""));
+}
+
+#[test]
+fn existing_file_in_the_state_directory_keeps_its_locks() {
+    let dir = TestDir::new();
+    reserve_without_home(&dir, SHELL);
+
+    let outputs = [SHELL, CRON, SHELL].map(|state_home| reserve(&dir, state_home));
+
+    assert_eq!(outputs.each_ref().map(code), [75; 3], "{outputs:?}");
+    let target = fs::read_link(dir.path(CRON_FILE)).unwrap();
+    assert_eq!(target, dir.path(SHELL_FILE));
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs user namespaces")]
+fn containers_with_their_own_homes_share_a_state_volume() {
+    const SCRIPT: &str = r#"mount -t tmpfs none home &&
+        "$0" acquire backup -q --ttl 10m --wait 0s --url sqlite:"#;
+    Tool::UserNamespaces.require();
+    let dir = TestDir::new();
+    fs::create_dir_all(dir.path("home")).unwrap();
+
+    let outputs = [(); 2].map(|()| {
+        let options = ["--map-root-user", "--mount", "sh", "-c", SCRIPT];
+        let mut container = dir.command("unshare", &options);
+        container.arg(env!("CARGO_BIN_EXE_leasehold"));
+        container.env("XDG_STATE_HOME", dir.path("state"));
+        container.output().unwrap()
+    });
+
+    assert_eq!(outputs.each_ref().map(code), [0, 75], "{outputs:?}");
 }
 
 #[test]
@@ -50,7 +114,8 @@ fn reader_finds_the_other_file_and_creates_nothing() {
 fn dangling_link_is_replaced() {
     for (first, second) in [(SHELL, CRON), (CRON, SHELL)] {
         let dir = TestDir::new();
-        reserve(&dir, Some("temporary"));
+        reserve_without_home(&dir, Some("temporary"));
+        assert_eq!(code(&reserve(&dir, Some("temporary"))), 75);
         fs::remove_dir_all(dir.path("temporary")).unwrap();
 
         let outputs = [first, second].map(|state_home| reserve(&dir, state_home));
@@ -71,22 +136,12 @@ fn users_own_dangling_link_is_an_error() {
 }
 
 #[test]
-fn home_that_is_not_writable_is_skipped() {
-    let dir = TestDir::new();
-    fs::write(dir.path("file"), "").unwrap();
-    let mut command = without_url(&dir, SHELL, "run a -q -- true");
-
-    let output = command.env("HOME", dir.path("file")).output().unwrap();
-
-    assert_eq!((code(&output), &*err(&output)), (0, ""));
-}
-
-#[test]
 fn two_default_files_need_a_url() {
     let dir = TestDir::new();
     reserve(&dir, CRON);
+    fs::write(dir.path("file"), "").unwrap();
     let mut elsewhere = without_url(&dir, SHELL, "run a -- true");
-    elsewhere.env("HOME", dir.path("other")).output().unwrap();
+    elsewhere.env("HOME", dir.path("file")).output().unwrap();
 
     let rejected = reserve(&dir, SHELL);
     let line = "run backup -q --wait 0s --url sqlite: -- true";

@@ -2,7 +2,7 @@
 
 use crate::support::agent::Agent;
 use crate::support::server::Server;
-use crate::support::{TestDir, wait_for, wait_for_file};
+use crate::support::{TestDir, code, wait_for, wait_for_file};
 use leasehold_testkit::postgres::PostgresServer;
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::tool::Tool;
@@ -262,6 +262,60 @@ fn ticket_has_one_worker_across_versions() {
         let retry = second.resume_job(&ticket);
         assert_eq!(retry["token"], reservation["token"]);
         assert!(second.finish_job(&retry) && first.is_free("job"));
+    }
+}
+
+/// A login shell has `XDG_STATE_HOME`, and a cron job does not.
+#[test]
+#[ignore = "needs the last release: cargo xtask test --long mixed_fleet"]
+fn versions_share_the_default_file() {
+    let old: &str = &last_release();
+    let users = [
+        (old, true),
+        (old, false),
+        (NEW_BINARY, true),
+        (NEW_BINARY, false),
+    ];
+
+    for first in users {
+        for second in users {
+            let dir = TestDir::new();
+            let reserve = |(program, is_shell): (&str, bool)| {
+                let args = ["acquire", "job", "--ttl", "10m", "--wait", "0s"];
+                let mut command = dir.command(program, &args);
+                command.env_remove("LEASEHOLD_URL");
+                command.envs(is_shell.then(|| ("XDG_STATE_HOME", dir.path("state"))));
+                code(&command.output().unwrap())
+            };
+
+            assert_eq!(reserve(first), 0);
+            assert_eq!(reserve(second), 75, "{first:?}, {second:?}");
+            assert_eq!(users.map(reserve), [75; 4], "{first:?}, {second:?}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs the last release: cargo xtask test --long mixed_fleet"]
+fn holders_of_both_versions_keep_their_locks_through_a_flush() {
+    let old: &str = &last_release();
+    let dir = TestDir::new();
+    let server = Server::start(&dir, &[]);
+    let mut agents =
+        [old, NEW_BINARY].map(|program| Agent::start_program(program, &dir, &server.plain_url()));
+    let grants = [0, 1].map(|index| agents[index].acquire(json!({"name": index.to_string()})));
+
+    server.query("FLUSHALL");
+
+    for program in [old, NEW_BINARY] {
+        for name in ["0", "1"] {
+            let mut run = dir.command(program, &["run", name, "--wait", "1s", "--", "true"]);
+            let output = run.env("LEASEHOLD_URL", server.plain_url()).output();
+            assert_ne!(code(&output.unwrap()), 0, "{program} got the lock {name}");
+        }
+    }
+    for (agent, grant) in agents.iter_mut().zip(&grants) {
+        assert!(agent.release(grant), "{grant}");
     }
 }
 

@@ -2,9 +2,11 @@
 //!
 //! Its path depends on `XDG_STATE_HOME`, which a login shell often has, and its user's cron job
 //! lacks. Only the shell knows both paths, so it makes one of them a symbolic link to the other.
+//! A new file is created under `HOME`, since a test or a sandbox may delete its `XDG_STATE_HOME`.
 
 use super::file::create_private_dirs;
 use crate::error::Error;
+use crate::runtime::disk::FileSystem;
 use crate::runtime::system::{files, user_paths};
 use std::env;
 use std::fs::{self, File};
@@ -33,22 +35,53 @@ pub(super) fn is_default_path(path: &Path) -> bool {
     default_paths().iter().any(|default| default == path)
 }
 
-/// The default lock database: `$XDG_STATE_HOME/leasehold/locks.db`, unless only
-/// `~/.local/state/leasehold/locks.db` exists or the variable is unset; on Windows
+/// The default lock database: `~/.local/state/leasehold/locks.db`, unless
+/// `$XDG_STATE_HOME/leasehold/locks.db` is in use or the home directory is unsuitable; on Windows
 /// `%LOCALAPPDATA%\leasehold\locks.db`.
 ///
 /// # Errors
 /// [`ErrorKind::Config`](crate::ErrorKind::Config) if none of these variables is an absolute path.
 pub fn default_path() -> Result<PathBuf, Error> {
-    let paths = default_paths();
-    let in_use = paths.iter().find(|path| path.exists());
-
-    in_use.or(paths.first()).cloned().ok_or_else(|| {
-        Error::config(format!(
+    match &default_paths()[..] {
+        [own, plain] if prefers_plain(own, plain) => Ok(plain.clone()),
+        [own, ..] => Ok(own.clone()),
+        [] => Err(Error::config(format!(
             "no home directory for the default lock database: set {} or a URL",
             user_paths::STATE_VARIABLES
-        ))
-    })
+        ))),
+    }
+}
+
+fn prefers_plain(own: &Path, plain: &Path) -> bool {
+    // A holder that opened the file through the link would lose its lock with that link.
+    if own.exists() {
+        return fs::read_link(own).is_ok_and(|target| target == plain);
+    }
+
+    let is_users_link = |path: &Path| path.is_symlink() && !is_dangling(path);
+    plain.exists() || !is_users_link(own) && !is_users_link(plain) && is_home_suitable(own, plain)
+}
+
+/// True if a new database can be created at `plain`, and every process that sees `own` can reach it.
+fn is_home_suitable(own: &Path, plain: &Path) -> bool {
+    let home = nearest_existing(plain);
+    if !home.is_dir() || files::check_access(home).is_err() {
+        return false;
+    }
+
+    let device = |path| files::file_info(path).ok().map(|info| info.id.0);
+    match files::file_system(home) {
+        Ok(FileSystem::Local(_)) => true,
+        // This may be a container's own home, while other containers share the volume with `own`.
+        Ok(FileSystem::Overlay | FileSystem::InMemory) => {
+            device(home) == device(nearest_existing(own))
+        }
+        Ok(FileSystem::Unsafe(_)) | Err(_) => false,
+    }
+}
+
+fn nearest_existing(path: &Path) -> &Path {
+    path.ancestors().find(|path| path.exists()).unwrap_or(path)
 }
 
 /// Returns the default database of processes without `XDG_STATE_HOME`, if this process has another.
