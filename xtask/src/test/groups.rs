@@ -160,7 +160,7 @@ const EXCLUSIVE: [&str; 11] = [
 /// These groups run many copies of each test concurrently, and far more with `--long`.
 const REPEATED: [&str; 2] = ["faults", "rivals"];
 
-const SLOWEST: [&str; 16] = [
+const SLOWEST: [&str; 17] = [
     "java",
     "conformance",
     "node",
@@ -173,6 +173,7 @@ const SLOWEST: [&str; 16] = [
     "verify",
     "languages/orms",
     "languages/payments",
+    "languages/applications",
     "python/faults",
     "units",
     "kinds",
@@ -446,7 +447,11 @@ fn long_groups() -> Vec<Group> {
     let mysql = Needs::for_all_tests(&[Tool::OracleMysql]);
     groups.push(Group::new(
         "mysql-9/faults",
-        Kind::Rust(Selection::new(&["mysql", "mysql_versions"])),
+        Kind::Rust(Selection::new(&[
+            "mysql",
+            "mysql_snapshots",
+            "mysql_versions",
+        ])),
         mysql.clone(),
     ));
     groups.push(Group::new(

@@ -34,6 +34,7 @@
 //! ```
 
 mod script;
+mod snapshot;
 
 pub use script::{Dialect, FenceError};
 

@@ -4,7 +4,7 @@
 //! `AsyncFnMut`, and the compiler cannot prove its future `Send` if it borrows the transaction. So
 //! the whole fence is one script, and the function is a plain `FnOnce`.
 
-use super::Fence;
+use super::{Fence, snapshot};
 use crate::error::Error;
 use std::error::Error as StdError;
 use std::fmt;
@@ -70,7 +70,7 @@ impl Dialect {
         match self {
             Dialect::Postgres => format!("{PROBE};{writes}"),
             Dialect::MySql => {
-                let checks = mysql_snapshot_checks(fences);
+                let checks = snapshot::checks(fences);
                 format!("{PROBE};{checks};{writes};{MYSQL_END}")
             }
             Dialect::Sqlite => format!("{writes};{SQLITE_END}"),
@@ -88,7 +88,7 @@ impl Dialect {
     }
 
     /// Spells a name in digits, so that nothing in it can pass for a quote or a placeholder.
-    fn literal(self, name: &str) -> String {
+    pub(super) fn literal(self, name: &str) -> String {
         let hex: String = name.bytes().map(|byte| format!("{byte:02x}")).collect();
 
         match self {
@@ -128,7 +128,7 @@ impl Dialect {
         if mentions("a_newer_holder_has_written") {
             return Err(FenceError::Stale);
         }
-        if self == Dialect::MySql && mentions("leasehold_old_snapshot") {
+        if self == Dialect::MySql && OLD_SNAPSHOT_MARKERS.into_iter().any(mentions) {
             return Err(FenceError::Invalid(Error::config(OLD_SNAPSHOT)));
         }
         if expected_error.is_some_and(mentions) {
@@ -145,24 +145,7 @@ impl Dialect {
     }
 }
 
-/// Returns statements that fail if the transaction would not see what an earlier holder has written.
-fn mysql_snapshot_checks(fences: &[(&str, Fence)]) -> String {
-    let lock_row = without_comments(include_str!("mysql_lock_row.sql"));
-    let check = without_comments(include_str!("mysql_snapshot_check.sql"));
-
-    let (mut locks, mut checks) = (Vec::new(), Vec::new());
-    for &(name, Fence { token, claim }) in fences {
-        let name = Dialect::MySql.literal(name);
-        let previous = token.as_u64().saturating_sub(1).max(1);
-
-        locks.push(lock_row.replace("?, ?, ?", &format!("{name}, {previous}, '{claim}'")));
-        let with_token = check.replace("<= ?", &format!("<= {token}"));
-        checks.push(with_token.replace('?', &name));
-    }
-    [locks, checks].concat().join(";")
-}
-
-fn without_comments(statement: &str) -> String {
+pub(super) fn without_comments(statement: &str) -> String {
     let lines = statement.lines().filter(|line| !line.starts_with("--"));
     lines.collect::<Vec<_>>().join("\n")
 }
@@ -180,6 +163,15 @@ const NO_TRANSACTION_MARKERS: [&str; 4] = [
     "SAVEPOINT can only be used in transaction blocks",
     "leasehold_probe does not exist",
     "no such savepoint: leasehold_probe",
+];
+
+/// With `innodb_snapshot_isolation`, MariaDB's own error 1020 comes before that of the check.
+const OLD_SNAPSHOT_MARKERS: [&str; 5] = [
+    "leasehold_old_snapshot",
+    "code: 1020,",
+    "number: 1020,",
+    "ERROR 1020 ",
+    "Record has changed since last read",
 ];
 
 const NO_TABLE_MARKERS: [&str; 4] = [

@@ -64,6 +64,8 @@ mod many_locks;
 #[cfg(feature = "_servers")]
 mod mysql;
 #[cfg(feature = "_servers")]
+mod mysql_snapshots;
+#[cfg(feature = "_servers")]
 mod mysql_triggers;
 #[cfg(feature = "_servers")]
 mod mysql_versions;
