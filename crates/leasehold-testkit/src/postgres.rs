@@ -252,6 +252,11 @@ pub struct Pooler {
 impl Pooler {
     /// Starts PgBouncer in front of `server`.
     pub fn start(server: &PostgresServer) -> Pooler {
+        Pooler::start_with(server, "")
+    }
+
+    /// Like [`Pooler::start`], with further lines of `pgbouncer.ini`, which override the defaults.
+    pub fn start_with(server: &PostgresServer, settings: &str) -> Pooler {
         Tool::Pgbouncer.require();
         let folder = TempFolder::new();
         let port = free_port();
@@ -260,7 +265,7 @@ impl Pooler {
         std::fs::write(&users, "\"postgres\" \"\"\n").unwrap();
         let config = format!(
             "[databases]\npostgres = host=127.0.0.1 port={}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\n\
-             auth_type = trust\nauth_file = {}\npool_mode = transaction\ndefault_pool_size = 3\nunix_socket_dir =\n",
+             auth_type = trust\nauth_file = {}\npool_mode = transaction\ndefault_pool_size = 3\nunix_socket_dir =\n{settings}\n",
             server.port(),
             users.display()
         );
@@ -285,6 +290,11 @@ impl Pooler {
     /// The URL for Leasehold.
     pub fn url(&self) -> String {
         format!("postgres://postgres@127.0.0.1:{}/postgres", self.port)
+    }
+
+    /// The port on which it listens.
+    pub fn port(&self) -> u16 {
+        self.port
     }
 }
 

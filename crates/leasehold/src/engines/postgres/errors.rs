@@ -258,17 +258,28 @@ pub(super) fn rejects_tls(error: &PgError) -> bool {
     error.to_string() == "error performing TLS handshake"
         || tls::is_rejection(error, false)
         || was_closed
+        || is_rejected_by_pooler(error)
         || error
             .code()
             .is_some_and(|state| state.code().starts_with("28"))
 }
 
-/// True if `pg_hba.conf` admits no client without TLS.
+/// True if `pg_hba.conf` or a pooler admits no client without TLS.
 #[cfg(feature = "tls")]
 pub(super) fn rejects_plain_text(error: &PgError) -> bool {
-    error
-        .as_db_error()
-        .is_some_and(|response| response.message().contains("no encryption"))
+    let demands_tls = error.as_db_error().is_some_and(|response| {
+        response.message().contains("no encryption") || response.message() == "SSL required"
+    });
+    demands_tls || is_rejected_by_pooler(error)
+}
+
+/// True if PgBouncer's HBA file does not admit the connection. Its other errors have the same code,
+/// and must not send a password in plain text.
+#[cfg(feature = "tls")]
+fn is_rejected_by_pooler(error: &PgError) -> bool {
+    error.as_db_error().is_some_and(|response| {
+        ["login rejected", "no authentication method is found"].contains(&response.message())
+    })
 }
 
 /// True if the failure is due to TLS, and not to the network.
