@@ -81,6 +81,8 @@ mod postgres;
 #[cfg(feature = "_servers")]
 mod postgres_standby;
 #[cfg(feature = "_servers")]
+mod preferred_tls;
+#[cfg(feature = "_servers")]
 mod read_floods;
 #[cfg(feature = "_servers")]
 mod records;

@@ -22,24 +22,6 @@ fn proxy_url(proxy: &Proxy) -> String {
     format!("mysql://root@127.0.0.1:{}/app", proxy.port())
 }
 
-/// The server blocks a host after 100 connections that were abandoned for the lack of TLS.
-#[tokio::test]
-async fn repeated_wrong_password_tries_tls_once() {
-    let server = MysqlServer::start();
-    server.query(
-        "CREATE DATABASE app; CREATE USER app IDENTIFIED BY 'right'; GRANT ALL ON app.* TO app",
-    );
-    let proxy = leasehold_testkit::proxy::Proxy::for_port(server.port());
-    let url = |password| format!("mysql://app:{password}@127.0.0.1:{}/app", proxy.port());
-
-    for _ in 0..5 {
-        assert_eq!(open_error(&url("wrong")).await.0, ErrorKind::Permission);
-    }
-
-    assert_eq!(proxy.connection_count(), 6);
-    Client::connect(&url("right")).await.unwrap();
-}
-
 #[tokio::test]
 async fn connect_errors_name_the_remedy() {
     let server = start_server();

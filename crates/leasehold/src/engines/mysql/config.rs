@@ -9,23 +9,12 @@ use super::{CLEAR, FLOOR, SCHEMA, fill_floor_sql};
 use crate::engines::record::support::statements::one_line;
 use crate::error::Error;
 use crate::net::Verify;
-use crate::runtime::Unpoisoned;
 use crate::url::settings::{Settings, decode, format_address, host_and_port};
 use crate::url::{CredentialSource, Url, unknown_option};
-use futures_util::FutureExt;
 use leasehold_core::ResourceName;
-use mysql_async::{Conn, Opts, OptsBuilder, UrlError};
+use mysql_async::{Opts, OptsBuilder, UrlError};
 use percent_encoding::percent_decode_str;
-use std::collections::BTreeSet;
-use std::panic::AssertUnwindSafe;
-use std::sync::Mutex;
 use std::time::Duration;
-
-/// The servers that have no usable TLS, and have refused this process's latest login without it.
-///
-/// The driver cannot continue in plain text on the same connection. A server counts each connection
-/// that is abandoned for that, and blocks the whole host after 100 without a successful login.
-static REFUSED_WITHOUT_TLS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// The server to connect to, and the credentials for it.
 pub(super) struct Target {
@@ -156,41 +145,6 @@ impl Target {
         options.into()
     }
 
-    /// Connects. If TLS is only preferred and is unavailable, retries without it.
-    pub(super) async fn connect(&self, options: OptsBuilder) -> Result<Conn, mysql_async::Error> {
-        if self.prefers_tls && REFUSED_WITHOUT_TLS.locked().contains(&self.endpoint) {
-            return self.connect_in_plain_text(options).await;
-        }
-
-        match log_in(options.clone()).await {
-            Err(error) if self.prefers_tls && super::errors::is_tls_unavailable(&error) => {
-                match self.connect_in_plain_text(options).await {
-                    // A server that requires TLS may accept it at the next attempt.
-                    #[cfg(feature = "tls")]
-                    Err(_) if crate::net::tls::is_internal_error(&error) => Err(error),
-                    connected => connected,
-                }
-            }
-            connected => connected,
-        }
-    }
-
-    async fn connect_in_plain_text(
-        &self,
-        options: OptsBuilder,
-    ) -> Result<Conn, mysql_async::Error> {
-        let connected = log_in(options.ssl_opts(None)).await;
-
-        let mut refused = REFUSED_WITHOUT_TLS.locked();
-        match &connected {
-            Err(error) if super::errors::is_refused_login(error) => {
-                refused.insert(self.endpoint.clone())
-            }
-            _ => refused.remove(&self.endpoint),
-        };
-        connected
-    }
-
     /// The SQL that an administrator runs so that `user` (`NAME@HOST`) can use locks.
     pub(super) fn setup_sql(&self, user: &str, read_only: bool) -> String {
         let database = self.database().replace('`', "``");
@@ -212,24 +166,6 @@ impl Target {
             one_line(SCHEMA),
         )
     }
-}
-
-/// The driver panics if the plugin `parsec` gets no password. That counts as a rejected login, so
-/// that the client does not retry it.
-async fn log_in(options: OptsBuilder) -> Result<Conn, mysql_async::Error> {
-    let options = Opts::from(options);
-    if options.pass().is_some_and(|password| !password.is_empty()) {
-        return Conn::new(options).await;
-    }
-
-    let login = AssertUnwindSafe(Conn::new(options)).catch_unwind().await;
-    login.unwrap_or_else(|_| {
-        Err(mysql_async::Error::Server(mysql_async::ServerError {
-            code: 1045,
-            message: "the user's authentication plugin requires a password".to_owned(),
-            state: "28000".to_owned(),
-        }))
-    })
 }
 
 fn invalid_url() -> Error {

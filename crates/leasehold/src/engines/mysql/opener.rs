@@ -6,7 +6,7 @@ use super::quit::QuitOnDrop;
 use super::session::{IDLE_TIMEOUT, Session};
 use super::settings::ServerSettings;
 use super::{CLEAR, FLOOR, NOW, SCHEMA, TOKENS_PER_WRITE, floor_name};
-use super::{database, error_codes, errors, literals, lone_write};
+use super::{database, error_codes, errors, literals, login, lone_write};
 use crate::engines::record::claims::Claims;
 use crate::engines::record::store::Change;
 use crate::engines::record::support::batch_statement::{Statement, StatementKind};
@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::net::dial;
 use crate::runtime::{Runtime, Unpoisoned};
 use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Error as MyError, OptsBuilder, Row, from_row_opt};
+use mysql_async::{Conn, Error as MyError, Row, from_row_opt};
 use std::io::ErrorKind as IoErrorKind;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -91,11 +91,9 @@ impl MysqlOpener {
         let addresses = addresses.map_err(|error| dial::connect_error(endpoint, error))?;
 
         let attempts = addresses.into_iter().map(|address| async move {
-            let options = OptsBuilder::from_opts(options.clone());
-            let options = options.resolved_ips(Some(vec![address.ip()]));
             let to_error = |error| errors::connect_error(error, &self.target);
-            let conn = self.target.connect(options).await.map_err(to_error)?;
-            let mut conn = QuitOnDrop::new(conn);
+            let connected = login::connect(&self.target, options, address).await;
+            let mut conn = QuitOnDrop::new(connected.map_err(to_error)?);
             #[cfg(target_os = "linux")]
             super::socket::limit_retransmissions(&conn, address);
 
