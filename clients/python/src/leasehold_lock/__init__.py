@@ -15,6 +15,7 @@ from ._drivers import Database
 from ._election import Election
 from ._errors import (
     Busy,
+    Deadlock,
     InvalidRequest,
     LockError,
     Lost,
@@ -39,6 +40,7 @@ __all__ = [
     "Busy",
     "ClaimInfo",
     "Database",
+    "Deadlock",
     "Defaults",
     "DetachedLock",
     "Duration",

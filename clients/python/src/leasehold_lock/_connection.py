@@ -145,6 +145,13 @@ class Connection:
                 self.flush()
         return call
 
+    def notify(self, verb: str, fields: str) -> None:
+        """Send a request whose response is ignored, even if it is an error."""
+        if self.is_ours():
+            with self.mutex:
+                self._outbox += f'{{"id":{next(self.ids)},"do":"{verb}"{fields}}}\n'.encode()
+                self.flush()
+
     def _flush_soon(self) -> bool:
         """Arrange for one write of several requests. Return whether that is possible."""
         return False
@@ -318,6 +325,8 @@ class Connection:
             if (call := self.calls.get(message["watch"])) and call.events is not None:
                 call.events.append(message)
                 self._finish(call)
+        elif "warning" in message:
+            self._later.append(lambda: log.warning("%s", message["warning"]))
         # The first such message is the response to `hello`, which has no `Call`.
         elif not (self.version or self.ended):  # a grant may follow a rejected `hello`
             if error := protocol.error_of_hello(message):

@@ -13,6 +13,7 @@ from ._options import Defaults, Terms
 from ._protocol import Message, log
 from ._tasks import run_async
 from ._threads import run
+from ._waits import ReportedAcquisition
 
 _NOT_FOR_LEADERS = ("timeout", "max_hold", "min_hold", "silence", "reentrant")
 """A client's defaults for short work. A candidate waits, and a leader leads, for days."""
@@ -70,8 +71,10 @@ class Election:
             watch.close()
 
 
-class Candidacy(flows.Acquisition):
+class Candidacy(ReportedAcquisition):
     """A candidate's wait. No caller is there to retry it, so it outlasts a store's first start."""
+
+    _is_standby = True
 
     def _on_silent_store(self, error: LockError) -> None:
         log.warning(

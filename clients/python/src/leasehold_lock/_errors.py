@@ -16,7 +16,7 @@ class Busy(LockError, TimeoutError):
     """The lock was held by others for all of `timeout`."""
 
     name: str = ""
-    """The name of the lock."""
+    """The name of the lock. For `lock_all`, it is the one that was busy, if that is known."""
     holders: tuple[ClaimInfo, ...] = ()
     """Its holders just after the timeout. Empty for a pool, or if they had released it by then."""
 
@@ -24,6 +24,13 @@ class Busy(LockError, TimeoutError):
     def holder(self) -> ClaimInfo | None:
         """The first of `holders`."""
         return self.holders[0] if self.holders else None
+
+
+class Deadlock(LockError):
+    """This wait could never end, and was chosen to break the cycle that the message describes.
+
+    The caller's other locks are still held. Leave their blocks, and then retry if you like.
+    """
 
 
 class Lost(LockError):

@@ -59,6 +59,8 @@ class Acquisition:
 
     _stale_grants = _restarts = 0
     _retry_delay = 0.05
+    refusal: Message | None = None
+    """The response `busy`, which may say why."""
 
     def __init__(self, pool: Pool, connect: Connect, name: str, request: Message) -> None:
         self._pool = pool
@@ -133,7 +135,7 @@ class Acquisition:
             hold.is_logged = log.isEnabledFor(INFO)
             # The fast path: the agent and the store have responded before, and nothing is logged.
             if connection.version and self._pool.has_seen_store and not hold.is_logged:
-                yield call
+                yield from self._wait_until(call, call.until)
             else:
                 yield from self._wait_in_stages(call)
             if not call.is_done and connection.version and self._request.get("wait_ms") == 0:
@@ -145,15 +147,28 @@ class Acquisition:
                 # The grant was lost before the agent could report it.
                 hold.forget()
                 self._count_stale_grant(protocol.error_of(response))
+            elif response.get("code") == "under_run" and "main_thread" not in self._request:
+                # A `leasehold run` above this process has the lock, and may be waiting for us.
+                hold.forget()
+                self._request = self._request | {"main_thread": self._blocks_main_thread(call)}
             elif "error" in response:
                 raise protocol.error_of(response)
             elif not self._is_grant(response):
                 hold.forget()
+                self.refusal = response
                 return None
             elif (yield from self._accept(hold, response)):
                 return hold
 
             self._shorten_wait()
+
+    def _wait_until(self, call: Call, until: float) -> Flow[None]:
+        call.until = until
+        yield call
+
+    def _blocks_main_thread(self, call: Call) -> bool:
+        """Return whether the process cannot exit during this wait, so that it may be failed."""
+        return False
 
     def _accept(self, hold: Hold, grant: Message) -> Flow[bool]:
         """Make the hold ready for the caller. Return whether its grant is still usable."""
@@ -209,19 +224,16 @@ class Acquisition:
 
         # An agent that does not even respond to `hello` is frozen. `_recover` handles that.
         if not call.is_done and not call.connection.version:
-            call.until = call.sent + protocol.RESPONSE_TIMEOUT
-            yield call
+            yield from self._wait_until(call, call.sent + protocol.RESPONSE_TIMEOUT)
         if call.is_done or not call.connection.version:
             return
 
         # Without a timeout, a wrong URL would look like a lock that is busy forever.
         if until == inf and not self._pool.has_seen_store:
-            call.until = self._began + FIRST_CONTACT_TIMEOUT
-            yield call
+            yield from self._wait_until(call, self._began + FIRST_CONTACT_TIMEOUT)
             yield from self._probe_store(call)
 
-        call.until = until
-        yield call
+        yield from self._wait_until(call, until)
 
     def _wait_while_agent_responds(self, call: Call) -> Flow[None]:
         """Keep waiting for a non-blocking acquire, which may be queued behind a flood of others."""
@@ -402,8 +414,13 @@ def _look_up(pool: Pool, connect: Connect, name: str, timeout: float) -> Flow[Lo
             pool.lookups.pop(name, None)
 
 
-def busy(pool: Pool, connect: Connect, name: str, request: Message) -> Flow[Busy]:
+def busy(
+    pool: Pool, connect: Connect, name: str, request: Message, refusal: Message | None
+) -> Flow[Busy]:
     """Return the error for a timeout, with the holders if the store names them quickly."""
+    refusal = refusal or {}
+    why = f": {refusal['why']}" if "why" in refusal else ""
+
     if "ticket" in request:
         error = Busy("another worker has resumed this ticket")
         error.name = name
@@ -413,26 +430,39 @@ def busy(pool: Pool, connect: Connect, name: str, request: Message) -> Flow[Busy
     if "members" in request:
         which = f"the pool {name!r} (size {len(request['members'])})"
         if (count := request.get("count", 1)) > 1:
-            error = Busy(f"fewer than {count} members of {which} were free during the wait")
+            error = Busy(f"fewer than {count} members of {which} were free during the wait{why}")
         else:
-            error = Busy(f"no member of {which} was free during the wait")
+            error = Busy(f"no member of {which} was free during the wait{why}")
         error.name = name
         return error
 
-    holders: tuple[ClaimInfo, ...] = ()
-    until = now() + 1.0
-    with suppress(LockError):
-        for each in names(request):
-            if holders or now() >= until:
-                break
-            holders = (yield from _look_up(pool, connect, each, 1.0)).holders
+    # A set has just released its other locks, so their holders may be mere bystanders.
+    suspects = [refusal["name"]] if "name" in refusal else names(request)
+    name = refusal.get("name", name)
+    holders = yield from _first_holders(pool, connect, suspects)
 
-    who = ", ".join(holder.describe() for holder in holders[:3]) or "others"
-    more = f" and {len(holders) - 3} more" if len(holders) > 3 else ""
-    error = Busy(f"the lock {name!r} was held by {who}{more} until the end of the wait")
+    if why:
+        error = Busy(f"the lock {name!r} was busy until the end of the wait{why}")
+    else:
+        who = ", ".join(holder.describe() for holder in holders[:3]) or "others"
+        more = f" and {len(holders) - 3} more" if len(holders) > 3 else ""
+        error = Busy(f"the lock {name!r} was held by {who}{more} until the end of the wait")
     error.name = name
     error.holders = holders
     return error
+
+
+def _first_holders(
+    pool: Pool, connect: Connect, candidates: list[str]
+) -> Flow[tuple[ClaimInfo, ...]]:
+    """Return the holders of the first lock that has any, if the store names them quickly."""
+    until = now() + 1.0
+    with suppress(LockError):
+        for name in candidates:
+            holders = (yield from _look_up(pool, connect, name, 1.0)).holders
+            if holders or now() >= until:
+                return holders
+    return ()
 
 
 class Watch:

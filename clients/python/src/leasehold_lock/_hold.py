@@ -445,11 +445,16 @@ class Hold(Lease):
             log.exception("the on_lost callback of the lock %r failed", self.name)
 
 
+def all_holds() -> set[Hold]:
+    """Return the holds and the waiting acquires of this process."""
+    return _holds.copy()
+
+
 def holds_of_loop(loop: asyncio.AbstractEventLoop) -> list[Hold]:
     """Return the holds and the waiting acquires that end only if an event loop runs."""
     return [
         hold
-        for hold in _holds.copy()
+        for hold in all_holds()
         if loop in (hold.loop, getattr(hold.connection, "loop", None)) and hasattr(hold, "terms")
     ]
 

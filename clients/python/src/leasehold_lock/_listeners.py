@@ -91,6 +91,7 @@ _CAUSES = (
     (errors.PermissionDenied, "permission"),
     (errors.Unsupported, "unsupported"),
     (errors.Lost, "lost"),
+    (errors.Deadlock, "deadlock"),
     (GeneratorExit | KeyboardInterrupt | SystemExit, "cancelled"),
 )
 """The cause of a failure, by its error.

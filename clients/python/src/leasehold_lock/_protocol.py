@@ -32,6 +32,7 @@ now = system.now
 
 _KINDS: Mapping[str, type[errors.LockError]] = {
     "config": errors.InvalidRequest,
+    "deadlock": errors.Deadlock,
     "lost": errors.Lost,
     "permission": errors.PermissionDenied,
     "unavailable": errors.Unavailable,

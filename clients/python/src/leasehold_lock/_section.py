@@ -20,13 +20,15 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextvars import ContextVar
 from functools import partial
 from itertools import count, pairwise, takewhile
-from types import AsyncGeneratorType, CoroutineType, FrameType, FunctionType, MethodType
+from types import AsyncGeneratorType, CodeType, CoroutineType, FrameType, FunctionType, MethodType
 from typing import Any, cast
 
+from ._bytecode import GENERATOR_FLAGS, enclosing_block
 from ._hold import Hold, shielded
-from ._protocol import log
+from ._protocol import Message, log
 
 Task = asyncio.Task[Any]
 
@@ -40,6 +42,12 @@ _LOOKUP_FUNCTIONS = ("_descriptor_get", "_lookup_special")
 """The functions of the standard library through which an exit stack looks up an exit function."""
 
 _serial_numbers = count(1)
+
+_enclosing: ContextVar[tuple[weakref.ref[Section], ...]] = ContextVar("leasehold", default=())
+"""The sections that this context has opened, or has inherited as a child task does."""
+
+_MAX_ENCLOSING = 64
+"""How many of them are remembered, so that thousands of holds do not slow down each acquire."""
 
 _logged_reasons: set[str] = set()
 """What `_warn_still_held` has logged. Each warns once, however many names a program locks."""
@@ -63,6 +71,11 @@ def task_owner() -> object:
         return thread_owner()
 
 
+def enclosing_sections() -> list[Section]:
+    """Return the open sections of this context, the oldest first."""
+    return [section for each in _enclosing.get() if (section := each()) and section.is_open()]
+
+
 class Section:
     """One use of a lock object."""
 
@@ -73,6 +86,8 @@ class Section:
     on_close: Callable[[], None] | None = None
     ended_inner: Section | None = None
     """An entry inside this block that was ended through its handle, and may be released again."""
+    refusal: Message | None = None
+    """The agent's response, if the lock was busy."""
     _expects_exit = False
     """Whether `__enter__` began it, so that an `__exit__` follows."""
     _task: weakref.ref[Task] | None = None
@@ -83,6 +98,8 @@ class Section:
     """How many cancellations the task had pending already, which are not due to the loss."""
     _instruction = 0
     """Where in its frame's code `__exit__` was looked up."""
+    _outer_frame: tuple[int, CodeType] | None = None
+    """In a generator, the id and the code of `enclosing_block`."""
 
     def __init__(self) -> None:
         self.hold: Hold | None = None
@@ -107,13 +124,33 @@ class Section:
             return section
         section.is_paired = section._expects_exit = True
         section._frame = id(frame), frame.f_code  # the frame itself would keep its locals alive
+        if frame.f_code.co_flags & GENERATOR_FLAGS:
+            outer = enclosing_block(frame)
+            section._outer_frame = id(outer), outer.f_code
         return section
+
+    def block(self) -> tuple[int, CodeType] | None:
+        """Return the id and the code of the frame whose `with` statement ends it, if one does."""
+        if not self.is_paired:
+            return None
+
+        # The frame of an exit stack's method has returned, and another may have got its id.
+        is_statement = dis.opname[self._frame[1].co_code[self._instruction]] == _WITH_OPCODE
+        return (self._outer_frame or self._frame) if is_statement else None
 
     def open(self, table: dict[Section, None], owner: object) -> None:
         """Begin the section, before its lock is acquired."""
         self.owner = weakref.ref(owner)
         self.serial_number = next(_serial_numbers)
         self.table = table
+
+        earlier = _enclosing.get()[1 - _MAX_ENCLOSING :]
+        still_open = [each for each in earlier if (section := each()) and section.is_open()]
+        _enclosing.set((*still_open, weakref.ref(self)))
+
+    def is_open(self) -> bool:
+        """Return whether it has begun, and has not been closed."""
+        return self.table is not None
 
     def close(self) -> Hold | None:
         """Leave the section. Return its hold if no other section has it. May be repeated."""

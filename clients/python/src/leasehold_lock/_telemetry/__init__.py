@@ -2,5 +2,5 @@
 
 SCOPE = "leasehold"
 
-ERRORS = ("unavailable", "config", "permission", "unsupported", "lost", "other")
+ERRORS = ("unavailable", "config", "permission", "unsupported", "lost", "deadlock", "other")
 """The causes of a failed attempt that are not part of normal operation."""
