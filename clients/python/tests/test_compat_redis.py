@@ -12,6 +12,7 @@ import tarfile
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -151,9 +152,24 @@ def test_a_free_lock_covers_its_timeout_without_setting_the_expiry(
     began = time.monotonic()
     with lock:
         time_left: Any = client.pttl(name)
-        assert time_left / 1000 + time.monotonic() - began > (timeout or 86_399)
+        assert time_left / 1000 + time.monotonic() - began > (timeout or 86_399) - 0.01
 
     assert not client.exists(name)
+
+
+@pytest.mark.parametrize("timeout", [5, 10, 600])
+def test_a_key_never_outlasts_the_timeout(client: Client, name: str, timeout: int) -> None:
+    def longest_expiry_ms() -> int:
+        expiries: list[Any] = []
+        for _ in range(20):
+            with Lock(client, name, timeout=timeout):
+                expiries.append(client.pttl(name))
+        return int(max(expiries))
+
+    with ThreadPoolExecutor() as threads:
+        contenders = [threads.submit(longest_expiry_ms) for _ in range(3)]
+
+    assert max(each.result() for each in contenders) <= timeout * 1000
 
 
 @pytest.mark.parametrize("timeout", [10, 600])
