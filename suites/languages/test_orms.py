@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import subprocess
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import cache, partial
 from typing import Any
 
 import psycopg
 import pytest
 from pymysql.cursors import Cursor, SSCursor
+from sqlalchemy import Column, Integer, MetaData, StaticPool, Table, create_engine
+from sqlalchemy.orm import Session, registry
 
 from builds import CLIENTS
 from leasehold_lock import Database, Fence, Held, InvalidRequest, Locks, Lost, _protocol
@@ -575,6 +578,162 @@ def test_python_rejects_only_an_old_snapshot(
 
     with pytest.raises(Lost):
         fence_after_a_read(partial(bank.record_holder, LOCK))
+
+
+@pytest.mark.parametrize("form", ["connection", "function", "session"])
+@pytest.mark.parametrize("snapshot_isolation", ["OFF", "ON"])
+@pytest.mark.parametrize("has_row", [False, True])
+def test_python_leaves_no_snapshot_behind(
+    url_of: UrlOf, held: Held, form: str, snapshot_isolation: str, has_row: bool
+) -> None:
+    bank = Bank(url_of("mariadb"))
+    bank.reset()
+    if has_row:
+        bank.record_holder(LOCK, 1)
+
+    with python_transaction(bank, form, snapshot_isolation) as (target, cursor):
+        held.fence(*target)
+        bank.query("UPDATE account SET balance = 50")
+
+        cursor.execute("SELECT balance FROM account")
+        assert cursor.fetchone() == (50,)
+
+
+def test_python_reports_error_1020_as_an_old_snapshot(url_of: UrlOf, held: Held) -> None:
+    bank = Bank(url_of("mariadb"))
+    bank.reset()
+
+    with python_transaction(bank, "connection", "ON") as (target, cursor):
+        cursor.execute("SELECT balance FROM account")
+        bank.record_holder(LOCK, 1)
+
+        with pytest.raises(InvalidRequest, match="retry in a new transaction"):
+            held.fence(*target)
+
+
+@pytest.mark.parametrize("form", ["connection", "function", "session"])
+def test_python_notices_the_first_commit_of_a_name_during_its_check(
+    url_of: UrlOf, held: Held, form: str
+) -> None:
+    bank = Bank(url_of("mariadb"))
+    bank.reset()
+    overtaken = overtaken_cursor(partial(bank.record_holder, LOCK, held.token - 1))
+
+    with python_transaction(bank, form, "OFF", overtaken) as (target, cursor):
+        cursor.execute("SELECT balance FROM account")
+
+        with pytest.raises(InvalidRequest, match="retry in a new transaction"):
+            held.fence(*target)
+
+
+@pytest.mark.parametrize("has_row", [False, True])
+def test_python_refreshes_a_session_after_a_commit_during_its_check(
+    url_of: UrlOf, held: Held, has_row: bool
+) -> None:
+    bank = Bank(url_of("mariadb"))
+    bank.reset()
+    if has_row:
+        bank.record_holder(LOCK, 1)
+
+    def withdraw() -> None:
+        bank.record_holder(LOCK, held.token - 1)
+        bank.query("UPDATE account SET balance = 50")
+
+    with python_transaction(bank, "session", "OFF", overtaken_cursor(withdraw)) as (target, _):
+        held.fence(*target)
+
+        assert target[0].get_one(Account, 7).balance == 50
+
+
+def overtaken_cursor(commit: Callable[[], object]) -> type[Cursor]:
+    """Let a holder that has lost the lock commit just before the fence's first insert."""
+    commit_once = cache(commit)
+
+    class OvertakenCursor(Cursor):
+        def execute(self, query: str, args: Any = None) -> int:
+            if query.startswith("INSERT INTO leasehold_fence"):
+                commit_once()
+            return super().execute(query, args)
+
+    return OvertakenCursor
+
+
+@pytest.mark.parametrize("form", ["connection", "function", "session"])
+def test_python_first_fence_of_a_name_blocks_no_other_name(
+    url_of: UrlOf, held: Held, form: str
+) -> None:
+    bank = Bank(url_of("mariadb"))
+    bank.reset()
+    bank.query("TRUNCATE leasehold_fence")  # InnoDB would reuse a deleted row
+
+    with python_transaction(bank, form, "OFF") as (target, cursor):
+        cursor.execute("SELECT balance FROM account")
+        held.fence(*target)
+
+        insert = "INSERT INTO leasehold_fence VALUES ('a', 1, ''), ('z', 1, '')"
+        bank.query("SET innodb_lock_wait_timeout = 1", insert)
+
+    assert bank.tokens() == {"a": 1, "z": 1}
+
+
+def test_python_undoes_no_write_of_another_task(url_of: UrlOf, held: Held) -> None:
+    bank = Bank(url_of("mariadb"))
+    bank.reset()
+
+    async def main(cursor: Cursor) -> None:
+        async def execute(statement: str) -> int:
+            await asyncio.sleep(0)
+            return cursor.execute(statement)
+
+        async def withdraw() -> None:
+            for _ in range(10):
+                await execute("UPDATE account SET balance = balance - 1")
+
+        await asyncio.gather(held.fence("mysql", execute), withdraw())
+
+    with python_transaction(bank, "function", "OFF") as (_, cursor):
+        asyncio.run(main(cursor))
+        cursor.execute("COMMIT")
+
+    assert bank.balance() == 90
+
+
+class Account:
+    """An entity of SQLAlchemy."""
+
+
+registry().map_imperatively(
+    Account,
+    Table(
+        "account", MetaData(), Column("id", Integer, primary_key=True), Column("balance", Integer)
+    ),
+)
+
+
+@contextmanager
+def python_transaction(
+    bank: Bank, form: str, snapshot_isolation: str, cursor_class: type[Cursor] = Cursor
+) -> Iterator[tuple[tuple[Any, ...], Cursor]]:
+    """Yield the arguments of a fence on MariaDB, and a cursor. A session has an earlier entity."""
+    connection = bank.connect()
+    connection.cursorclass = cursor_class
+    connection.autocommit(False)
+    cursor = connection.cursor()
+
+    if bank.query("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'"):
+        cursor.execute(f"SET innodb_snapshot_isolation = {snapshot_isolation}")
+    elif snapshot_isolation == "ON":
+        connection.close()
+        pytest.skip("only MariaDB has innodb_snapshot_isolation")
+
+    engine = create_engine("mysql+pymysql://", creator=lambda: connection, poolclass=StaticPool)
+    with closing(connection), Session(engine, expire_on_commit=False) as session:
+        account = session.get_one(Account, 7)
+        session.commit()
+
+        targets = {"connection": (connection,), "function": ("mysql", cursor.execute)}
+        yield targets.get(form, (session,)), cursor
+        assert account in session
 
 
 def test_python_takes_no_snapshot_before_it_has_all_rows(url_of: UrlOf, locks: Locks) -> None:

@@ -22,7 +22,8 @@ from ._drivers import Database, Execute, Transaction
 from ._errors import InvalidRequest
 from ._fence import Fence
 from ._fence_results import checked_fence_steps
-from ._fence_steps import Steps, fence_steps
+from ._fence_sql import Steps
+from ._fence_steps import fence_steps
 from ._hold import Hold
 
 Fences = Mapping[str, Fence]
@@ -48,7 +49,8 @@ def fence_with(hold: Hold, fences: Fences, database: Any, execute: Execute) -> A
     if not callable(execute):
         raise InvalidRequest(f"execute must be a function, got {type(execute).__name__}")
 
-    transaction = Transaction(database, execute, reads_rows=False)
+    may_be_shared = drivers.may_be_shared(execute)
+    transaction = Transaction(database, execute, reads_rows=False, may_be_shared=may_be_shared)
     steps = checked_fence_steps(transaction, fences, is_repeat=hold.has_fenced)
     hold.has_fenced = True
 
@@ -83,12 +85,11 @@ def _fence_sync(target: object, fences: Fences) -> None:
     session = sqlalchemy.session_of(target)
     connection = target if session is None else sqlalchemy.connection_of(session)
 
-    transaction = drivers.transaction_of(connection)
-    _run(fence_steps(transaction, fences), transaction.execute)
+    has_entities = session is not None and len(session.identity_map) > 0
+    reread = partial(sqlalchemy.discard_old_data, session) if has_entities else None
 
-    # Only now has every earlier holder finished its transaction.
-    if session is not None:
-        sqlalchemy.discard_old_data(session)
+    transaction = drivers.transaction_of(connection)
+    _run(fence_steps(transaction, fences, reread), transaction.execute)
 
 
 async def _fence_async(connection: Any, fences: Fences) -> None:

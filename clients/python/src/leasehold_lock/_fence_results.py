@@ -13,7 +13,8 @@ from collections.abc import Mapping
 from ._drivers import Execute, Transaction, is_mock, is_pipelined, row_count
 from ._errors import InvalidRequest
 from ._fence import Fence
-from ._fence_steps import Steps, fence_steps, rewrite_on_mysql, succeeds
+from ._fence_sql import Steps, succeeds
+from ._fence_steps import fence_steps, rewrite_on_mysql
 
 _NO_ERROR_REPORT = (
     "the function that was passed to fence() reported neither a written row nor the error of a "

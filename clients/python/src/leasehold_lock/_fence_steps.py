@@ -9,27 +9,15 @@ that with a rollback. So each such check also finds out whether the transaction 
 
 from __future__ import annotations
 
-import re
 import sys
-from collections.abc import Generator, Mapping
-from dataclasses import replace
-from typing import TypeVar
+from collections.abc import Callable, Mapping
 
 from ._drivers import Database, Execute, Transaction
 from ._errors import InvalidRequest, LockError, Lost
-from ._fence import MYSQL_GUARDED_WRITE, MYSQL_LOCK_ROW, MYSQL_SNAPSHOT_CHECK, WRITE, Fence
+from ._fence import MYSQL_GUARDED_WRITE, WRITE, Fence
+from ._fence_snapshot import OLD_SNAPSHOT_ERROR, check_and_drop_snapshot, check_snapshot
+from ._fence_sql import Handled, Steps, literal, mentions, succeeds, with_values
 from ._fence_warnings import warn_of_function
-
-T = TypeVar("T")
-
-Steps = Generator[str, object, T]
-"""Yields each statement to execute. If that fails, the error is thrown into the generator."""
-
-Handled = BaseException | None
-"""The error that the caller was handling when it called the fence, as in a retry.
-
-Python makes it the `__context__` of every new error, although it says nothing about this fence.
-"""
 
 _NO_TRANSACTION = (
     "a fence protects only its own transaction: begin one first, on the connection that you fence"
@@ -54,13 +42,17 @@ _SQLITE_EMPTY_WRITE = "UPDATE leasehold_fence SET token = token WHERE 0"
 """A driver that begins transactions implicitly does so before a write."""
 
 
-def fence_steps(transaction: Transaction, fences: Mapping[str, Fence]) -> Steps[list[object]]:
+def fence_steps(
+    transaction: Transaction, fences: Mapping[str, Fence], reread: Callable[[], None] | None = None
+) -> Steps[list[object]]:
     """Check that a transaction is open, and write the fences in order.
+
+    `reread` is called once every earlier holder has finished its transaction.
 
     Return the results of the writes, or none if an error has shown that statements are executed.
     """
     handled = sys.exc_info()[1]
-    has_reported_error = False
+    has_reported_error = has_reread = False
     results = []
 
     try:
@@ -68,7 +60,11 @@ def fence_steps(transaction: Transaction, fences: Mapping[str, Fence]) -> Steps[
             has_reported_error = yield from _require_transaction(transaction, handled)
 
         if transaction.database == "mysql":
-            yield from _require_current_snapshot(transaction, fences, handled)
+            # That check ends with an error only if the driver keeps no savepoint.
+            may_roll_back = not (has_reported_error or transaction.may_be_shared)
+            has_reread = yield from _require_current_snapshot(
+                transaction, fences, reread, handled, may_roll_back=may_roll_back
+            )
 
         for name, fence in fences.items():
             result = yield from _write(transaction.database, name, fence, handled)
@@ -77,10 +73,14 @@ def fence_steps(transaction: Transaction, fences: Mapping[str, Fence]) -> Steps[
         raise  # it may quote the name of a lock, which can contain any of the words below
     except Exception as error:
         missing = "42P01|leasehold_fence' doesn't exist|no such table: leasehold_fence"
-        if _mentions(error, missing, handled):
+        if mentions(error, missing, handled):
             raise InvalidRequest(_NO_TABLE) from error
+        if transaction.database == "mysql" and mentions(error, OLD_SNAPSHOT_ERROR, handled):
+            raise InvalidRequest(_OLD_SNAPSHOT) from error
         raise
 
+    if reread and not has_reread:
+        reread()
     return [] if has_reported_error else results
 
 
@@ -102,9 +102,9 @@ def _require_postgres_transaction(execute: Execute, handled: Handled) -> Steps[b
         yield "RELEASE SAVEPOINT leasehold_probe"
     except Exception as error:
         # PostgreSQL's code for a statement that is allowed only in a transaction.
-        if _mentions(error, "25P01", handled):
+        if mentions(error, "25P01", handled):
             raise InvalidRequest(_NO_TRANSACTION) from error
-        if not _mentions(error, "3B001", handled):
+        if not mentions(error, "3B001", handled):
             raise
     else:
         return False
@@ -131,7 +131,7 @@ def _keeps_cursor(handled: Handled, *, across_error: bool) -> Steps[bool]:
             yield from succeeds("RELEASE SAVEPOINT leasehold_probe")
         yield "CLOSE leasehold_probe"
     except Exception as error:
-        if _mentions(error, "34000|25P01", handled):  # no such cursor, or no transaction
+        if mentions(error, "34000|25P01", handled):  # no such cursor, or no transaction
             return False
         raise
     return True
@@ -167,46 +167,36 @@ def _is_in_mysql_transaction(handled: Handled) -> Steps[bool]:
         # open.
         yield "SET TRANSACTION READ WRITE"
     except Exception as error:
-        if _mentions(error, r"\b1568\b|transaction is in progress", handled):
+        if mentions(error, r"\b1568\b|transaction is in progress", handled):
             return True
         raise
     return False
 
 
 def _require_current_snapshot(
-    transaction: Transaction, fences: Mapping[str, Fence], handled: Handled
-) -> Steps[None]:
-    """Reject a MySQL transaction whose snapshot is older than the previous holder's commit."""
-    # The first check takes a snapshot if there is none, so all earlier holders must have finished.
-    for name, fence in fences.items():
-        before = Fence(max(fence.token - 1, 1), fence.claim)
-        yield _with_values(MYSQL_LOCK_ROW, "mysql", name, before)
-
+    transaction: Transaction,
+    fences: Mapping[str, Fence],
+    reread: Callable[[], None] | None,
+    handled: Handled,
+    *,
+    may_roll_back: bool,
+) -> Steps[bool]:
+    """Fail if a MySQL transaction would miss a holder's commit. Return whether `reread` is done."""
+    reads_rows = transaction.reads_rows
     try:
-        for name, fence in fences.items():
-            yield _snapshot_check(name, fence, returns_row=transaction.reads_rows)
+        if may_roll_back and (yield from succeeds("SAVEPOINT leasehold_snapshot")):
+            return (yield from check_and_drop_snapshot(fences, reread, reads_rows=reads_rows))
+        yield from check_snapshot(fences, reads_rows=reads_rows)
     except Exception as error:
-        if _mentions(error, "leasehold_old_snapshot", handled):
-            raise InvalidRequest(_OLD_SNAPSHOT) from error
-        if transaction.reads_rows or not _mentions(error, r"\b1064\b|SQL syntax", handled):
+        if reads_rows or not mentions(error, r"\b1064\b|SQL syntax", handled):
             raise
     else:
-        return
+        return False
 
     # TiDB has no `SELECT ... INTO`. The function may have rolled back after that error.
     yield from _require_transaction(transaction, handled)
-    yield from _require_current_snapshot(replace(transaction, reads_rows=True), fences, handled)
-
-
-def _snapshot_check(name: str, fence: Fence, *, returns_row: bool) -> str:
-    statement = MYSQL_SNAPSHOT_CHECK.replace("$1", _literal("mysql", name))
-    statement = statement.replace("$2", f"{fence.token:d}")
-    if returns_row:
-        return statement
-
-    # An unread row makes the next statement of an unbuffered cursor fail. But a variable pins the
-    # connection in a proxy, so only a function gets this form.
-    return statement.replace("\nFROM ", "\nINTO @leasehold_snapshot_check FROM ")
+    yield from check_snapshot(fences, reads_rows=True)
+    return False
 
 
 def _require_sqlite_transaction(execute: Execute, handled: Handled) -> Steps[bool]:
@@ -246,7 +236,7 @@ def _require_begin_to_fail(handled: Handled) -> Steps[None]:
         # SQLite rejects this inside a transaction, so success means that none was open.
         yield "BEGIN"
     except Exception as error:
-        if _mentions(error, "within a transaction", handled):
+        if mentions(error, "within a transaction", handled):
             return
         raise
 
@@ -260,23 +250,14 @@ def _keeps_savepoint() -> Steps[bool]:
     return (yield from succeeds("RELEASE SAVEPOINT leasehold_probe"))
 
 
-def succeeds(statement: str) -> Steps[bool]:
-    """Execute a statement, and return whether it raised no error."""
-    try:
-        yield statement
-    except Exception:
-        return False
-    return True
-
-
 def rewrite_on_mysql(name: str, fence: Fence) -> Steps[object]:
     """Write a fence again, so that MySQL counts its row unless a newer holder has written."""
     # Even if the second statement never runs, the row rejects every older holder. After a local
     # hand-off, the holder of the lowered token has this claim too, so the claim is cleared.
     yield (
         "UPDATE leasehold_fence SET token = token - 1, claim = '' "
-        f"WHERE resource = {_literal('mysql', name)} "
-        f"AND token = {fence.token:d} AND claim = _ascii {_literal('mysql', fence.claim)} "
+        f"WHERE resource = {literal('mysql', name)} "
+        f"AND token = {fence.token:d} AND claim = _ascii {literal('mysql', fence.claim)} "
         "AND token > 1"
     )
     return (yield from _write("mysql", name, fence, sys.exc_info()[1]))
@@ -286,31 +267,11 @@ def _write(database: Database, name: str, fence: Fence, handled: Handled) -> Ste
     template = MYSQL_GUARDED_WRITE if database == "mysql" else WRITE
 
     try:
-        return (yield _with_values(template, database, name, fence))
+        return (yield with_values(template, database, name, fence))
     except Exception as error:
-        if _mentions(error, "a_newer_holder_has_written", handled):
+        if mentions(error, "a_newer_holder_has_written", handled):
             raise _stale(name) from error
         raise
-
-
-def _with_values(template: str, database: Database, name: str, fence: Fence) -> str:
-    claim = _literal(database, fence.claim)
-    if database == "mysql":
-        claim = f"_ascii {claim}"  # the column may have a wide character set
-
-    return template.replace("$1, $2, $3", f"{_literal(database, name)}, {fence.token:d}, {claim}")
-
-
-def _literal(database: Database, text: str) -> str:
-    """Spell a text in digits, so that nothing in it can pass for a quote or a placeholder."""
-    match database:
-        case "postgres":
-            return f"convert_from(decode('{text.encode().hex()}', 'hex'), 'UTF8')"
-        case "mysql":
-            return f"X'{text.encode().hex()}'"
-        case "sqlite":
-            # A blob would be read in the database's encoding, which may be UTF-16.
-            return " || ".join(f"char({ord(character)})" for character in text) or "''"
 
 
 def _stale(name: str) -> Lost:
@@ -321,18 +282,3 @@ def _stale(name: str) -> Lost:
     error.name = name
     error.reason = "stale"
     return error
-
-
-def _mentions(error: BaseException, pattern: str, handled: Handled) -> bool:
-    """Search the messages and codes of an error and of those that an ORM has wrapped in it."""
-    chain = [error]
-    for each in chain:  # this also visits what is appended
-        for wrapped in (each.__cause__, each.__context__):
-            is_earlier = wrapped is handled or isinstance(wrapped, LockError)
-            if wrapped is not None and not is_earlier and wrapped not in chain:
-                chain.append(wrapped)
-
-    return any(
-        re.search(pattern, f"{each} {getattr(each, 'sqlstate', '')} {getattr(each, 'pgcode', '')}")
-        for each in chain
-    )
