@@ -106,7 +106,7 @@ class BaseHeld:
 
         On MySQL, also raise it if the transaction has a snapshot from before the previous holder's
         commit. A session of SQLAlchemy reads its entities again, and is rejected if it has changed
-        an outdated one.
+        an outdated one, or if a loaded collection lacks a member.
 
         A function should return its driver's cursor or row count. Otherwise it gets a statement
         that must fail, and `InvalidRequest` is raised unless it raises that error. It should not

@@ -3,13 +3,20 @@
 from __future__ import annotations
 
 import sys
+from collections import defaultdict
 from typing import Any
 
 from ._errors import InvalidRequest
 from ._imported import is_instance
-
-Differences = dict[Any, tuple[Any, Any]]
-"""The session's value and the database's, for each attribute in which they differ."""
+from ._sqlalchemy_rows import (
+    Differences,
+    find_differences,
+    find_other_members,
+    has_row_changed,
+    is_query_expression,
+    is_stored,
+    members_of,
+)
 
 _SEVERAL_BINDS = (
     "fence(session) protects only the session's default bind, but it has others: pass the "
@@ -19,6 +26,10 @@ _SEVERAL_BINDS = (
 _CHANGED_ON_OLD_DATA = (
     "an entity of the class {} was changed before the fence, and another transaction has changed "
     "its row since it was loaded: roll back, and retry with the change after the fence"
+)
+_OTHER_MEMBERS = (
+    "{} was loaded before the fence, and the database has other members for it, so it is either "
+    "filtered or outdated: roll back, and load it after the fence"
 )
 
 
@@ -52,18 +63,21 @@ def discard_old_data(session: Any) -> None:
 
     # A flush would write the changes before they are checked.
     with session.no_autoflush:
-        differences = {state: _differences(session, state) for state in entities}
+        differences = find_differences(session, entities)
         for state, entity in entities.items():
             is_changed = entity in deleted or session.is_modified(entity, include_collections=False)
-            if is_changed and _has_row_changed(session, differences[state]):
+            if is_changed and has_row_changed(session, differences[state]):
                 raise InvalidRequest(_CHANGED_ON_OLD_DATA.format(state.class_.__name__))
 
+        relationships = _outdated_relationships(session, loaded, differences)
         reloads = {
             state: _expire_outdated(session, state, loaded[state], differences[state])
             for state in entities
         }
         for state, attributes in reloads.items():
             _reload(session, state, attributes)
+        for state, relationship in relationships:
+            _reload_relationship(session, state, relationship, differences[state] or {})
 
 
 def _unchanged_attributes(state: Any) -> list[Any]:
@@ -73,65 +87,24 @@ def _unchanged_attributes(state: Any) -> list[Any]:
     return [each for each in properties if each.key in unchanged]
 
 
-def _is_stored(attribute: Any) -> bool:
-    """Return whether it is a table's column, unlike a relationship or a subquery."""
-    columns = getattr(attribute, "columns", [None])
-    return is_instance(columns[0], "sqlalchemy.Column")
+def _outdated_relationships(
+    session: Any, loaded: dict[Any, list[Any]], differences: dict[Any, Differences | None]
+) -> list[tuple[Any, Any]]:
+    """Return each entity and relationship whose members, or their order, may have changed."""
+    owners = defaultdict(list)
+    for state, attributes in loaded.items():
+        for relationship in state.mapper.relationships:
+            if relationship in attributes and differences[state] is not None:
+                owners[state.mapper, relationship].append(state)
 
-
-def _differences(session: Any, state: Any) -> Differences | None:
-    """Compare the values that an entity has loaded with its row. Return `None` if that is gone."""
-    old_values = {}
-    for attribute in filter(_is_stored, state.mapper.column_attrs):
-        history = state.attrs[attribute.key].history
-        if known := history.deleted or history.unchanged:
-            old_values[attribute] = known[0]
-    if not old_values:
-        return {}
-
-    key = zip(state.mapper.primary_key, state.identity, strict=True)
-    query = session.query(*(getattr(state.class_, each.key) for each in old_values))
-    row = query.filter(*(column == value for column, value in key)).one_or_none()
-    if row is None:
-        return None
-
-    return {
-        attribute: (old, new)
-        for (attribute, old), new in zip(old_values.items(), row, strict=True)
-        if attribute.columns[0].type.compare_values(old, new) is not True
-    }
-
-
-def _has_row_changed(session: Any, differences: Differences | None) -> bool:
-    if differences is None:
-        return True
-
-    # After a flush, the session keeps the assigned value, which the database may have rounded.
-    for attribute, (old, new) in differences.items():
-        column_type = attribute.columns[0].type
-        if old is None or new is None:
-            return True
-        if not column_type.compare_values(_as_stored(session, column_type, old), new):
-            return True
-    return False
-
-
-def _as_stored(session: Any, column_type: Any, value: Any) -> Any:
-    """Return what the database makes of a value in a column of this type."""
-    sqlalchemy = sys.modules["sqlalchemy"]
-    connection = session.connection()
-    expression = sqlalchemy.literal(value, column_type)
-
-    # A cast to a `Numeric` without a scale would drop all decimals on MySQL, and hide a change.
-    stored_type = getattr(column_type, "impl_instance", column_type)
-    has_scale = getattr(stored_type, "scale", None) is not None
-    rounded_types = sqlalchemy.Float, sqlalchemy.DateTime, sqlalchemy.Date, sqlalchemy.Time
-    is_rounded = has_scale or isinstance(stored_type, rounded_types)
-
-    # SQLite rounds nothing, and its casts turn a date into a number.
-    if is_rounded and connection.dialect.name != "sqlite":
-        expression = sqlalchemy.cast(expression, column_type)
-    return connection.scalar(sqlalchemy.select(expression))
+    outdated = []
+    for (_, relationship), states in owners.items():
+        with_other_members = find_other_members(session, states, relationship)
+        for state in states:
+            members = members_of(state, relationship) if relationship.order_by else []
+            if state in with_other_members or any(differences.get(each) for each in members):
+                outdated.append((state, relationship))
+    return outdated
 
 
 def _expire_outdated(
@@ -147,8 +120,12 @@ def _expire_outdated(
     if outdated:
         session.expire(state.object, outdated)
 
-    # A lazy load would ignore the query's options, such as `selectinload` and `with_expression`.
-    derived = [each.key for each in attributes if not _is_stored(each)]
+    # A lazy load would ignore the query's options. Only a refresh knows its `with_expression`.
+    derived = [
+        each.key
+        for each in attributes
+        if is_query_expression(each) or (each in differences and not is_stored(each))
+    ]
     return derived + outdated if _needs_loaded_attributes(session) else derived
 
 
@@ -174,30 +151,46 @@ def _reload(session: Any, state: Any, attributes: list[str]) -> None:
     if not attributes:
         return
 
-    collections = {
-        each.key: state.dict[each.key]
-        for each in state.mapper.relationships
-        if each.uselist and each.key in attributes and each.key in state.dict
-    }
     try:
         session.refresh(state.object, attributes)
     except Exception as error:
         # The row is gone. The entity stays expired, so that only its use fails.
         if not is_instance(error, "sqlalchemy.exc.InvalidRequestError"):
             raise
-        return
-
-    for key, collection in collections.items():
-        _restore_if_current(state, key, collection)
 
 
-def _restore_if_current(state: Any, key: str, collection: Any) -> None:
-    """Put back a collection whose members are the same, since the program may still add to it."""
-    adapter_of = sys.modules["sqlalchemy.orm.collections"].collection_adapter
+def _reload_relationship(
+    session: Any, state: Any, relationship: Any, differences: Differences
+) -> None:
+    """Load a relationship again, unless that adds a member which a query may have filtered out.
+
+    SQLAlchemy does not tell whether one has, and a refresh loses `contains_eager` and `and_`.
+    """
+    key = relationship.key
     if key not in state.dict:
         return
 
-    old, new = adapter_of(collection), adapter_of(state.dict[key])
-    if list(map(id, old)) == list(map(id, new)):
-        old.invalidated = False
-        state.dict[key] = collection
+    old_value, old_members = state.dict[key], members_of(state, relationship)
+    _reload(session, state, [key])
+    if key not in state.dict:
+        return
+
+    new_members = members_of(state, relationship)
+    has_new_member = not set(new_members) <= set(old_members)
+
+    # The entity's own foreign key tells a new parent from one that was filtered out.
+    if relationship.direction.name == "MANYTOONE":
+        has_new_key = any(each.columns[0] in relationship.local_columns for each in differences)
+        if has_new_member and not old_members and not has_new_key:
+            _restore(state, relationship, old_value)
+    elif has_new_member:
+        _restore(state, relationship, old_value)
+        raise InvalidRequest(_OTHER_MEMBERS.format(relationship))
+    elif new_members == old_members:
+        _restore(state, relationship, old_value)  # the program may still add to it
+
+
+def _restore(state: Any, relationship: Any, value: Any) -> None:
+    if relationship.uselist:
+        sys.modules["sqlalchemy.orm.collections"].collection_adapter(value).invalidated = False
+    state.dict[relationship.key] = value
