@@ -50,6 +50,7 @@ jobs:
           - containers
           - containers-spring
           - data-layers
+          - applications
           - python
           - java-projects
           - java

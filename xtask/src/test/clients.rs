@@ -70,17 +70,25 @@ pub const CLIENTS: [Client; 3] = [
 ];
 
 /// The groups that `--long` adds.
-pub const LONG_CLIENTS: [Client; 4] = [
+pub const LONG_CLIENTS: [Client; 5] = [
     Client {
         name: "java/combinations",
         toolchain: Tool::Maven,
         steps: &[
             maven_test!(
-                " -Plong -Dtest='*Test,!ProjectsTest,!FatJarTest' -Dsurefire.failIfNoSpecifiedTests=false"
+                " -Plong -Dtest='*Test,!ProjectsTest,!FatJarTest,!GeneratedApplicationsTest' -Dsurefire.failIfNoSpecifiedTests=false"
             ),
             java_conformance!(""),
         ],
         optional_tools: &[Tool::UserNamespaces],
+    },
+    Client {
+        name: "java/applications",
+        toolchain: Tool::Maven,
+        steps: &[maven_test!(
+            " -Plong -Dtest=GeneratedApplicationsTest -Dsurefire.failIfNoSpecifiedTests=false"
+        )],
+        optional_tools: &[],
     },
     Client {
         name: "java/projects",

@@ -12,7 +12,7 @@ pub struct Part {
 }
 
 /// `.github/workflows/long.yml` has one job for each.
-pub const PARTS: [Part; 34] = [
+pub const PARTS: [Part; 35] = [
     Part {
         name: "lints",
         description: "Clippy for each feature alone and for Windows, and a type-check for macOS",
@@ -158,6 +158,11 @@ pub const PARTS: [Part; 34] = [
             "languages/orms-mysql-9",
             "languages/payments",
         ],
+    },
+    Part {
+        name: "applications",
+        description: "generated Python and Spring applications, with and without their locks",
+        groups: &["languages/applications", "java/applications"],
     },
     Part {
         name: "python",
