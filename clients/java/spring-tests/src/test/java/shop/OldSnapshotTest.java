@@ -16,6 +16,7 @@ import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
 import java.util.concurrent.FutureTask;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
@@ -24,12 +25,17 @@ import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.aop.MethodBeforeAdvice;
+import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.transaction.annotation.Transactional;
 
 /** On MariaDB, a fence fails if the transaction's snapshot lacks an earlier holder's commit. */
 @Tag("servers")
 class OldSnapshotTest {
+  /** The default since MariaDB 11.6.2. */
+  private static final String SNAPSHOT_ISOLATION = "&sessionVariables=innodb_snapshot_isolation=ON";
+
   private static String url;
   private static App app;
   private static JdbcTemplate sql;
@@ -98,7 +104,8 @@ class OldSnapshotTest {
   }
 
   @ParameterizedTest
-  @ValueSource(strings = {"", "&useServerPrepStmts=true", "&defaultFetchSize=1"})
+  @ValueSource(
+      strings = {"", "&useServerPrepStmts=true", "&defaultFetchSize=1", SNAPSHOT_ISOLATION})
   void aReadBeforeTheLastCommitFailsUntilTheRetry(String options) throws Exception {
     payAsHolder(1, "b");
 
@@ -113,6 +120,69 @@ class OldSnapshotTest {
       connection.rollback();
       fence(connection, 3, "a", "b");
       assertThat(payments(connection)).isEqualTo(2);
+    }
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"used", "new", "new,used"})
+  void aFenceLeavesNoSnapshot(String names) throws Exception {
+    payAsHolder(1, "used");
+
+    try (Connection connection = begin("")) {
+      fence(connection, 2, names.split(","));
+      sql.update("insert into ledger values (1)");
+
+      assertThat(payments(connection)).isEqualTo(2);
+    }
+  }
+
+  @Test
+  void anUpdateAfterTheFencePassesSnapshotIsolation() throws Exception {
+    payAsHolder(1, "a");
+
+    try (Connection connection = begin(SNAPSHOT_ISOLATION)) {
+      fence(connection, 2, "a");
+      sql.update("update ledger set cents = cents + 1");
+      connection.createStatement().execute("update ledger set cents = cents + 1");
+      connection.commit();
+    }
+
+    assertThat(sql.queryForList("select cents from ledger", Integer.class)).containsExactly(3);
+  }
+
+  /** A rollback that undid the insert of the lock's row would also give up that row's lock. */
+  @ParameterizedTest
+  @ValueSource(ints = {1, 2, 3, 4})
+  void noHolderCommitsUnnoticedDuringAFirstFence(int statement) throws Exception {
+    AtomicInteger prepared = new AtomicInteger();
+    MethodBeforeAdvice payOnce =
+        (method, _, _) -> {
+          if (method.getName().equals("prepareStatement")
+              && prepared.incrementAndGet() == statement) {
+            tryToPayAsFirstHolder();
+          }
+        };
+
+    try (Connection connection = begin("")) {
+      ProxyFactory proxy = new ProxyFactory(connection);
+      proxy.addAdvice(payOnce);
+      payments(connection);
+
+      Throwable rejection = catchThrowable(() -> fence((Connection) proxy.getProxy(), 2, "a"));
+
+      assertThat(prepared).hasValueGreaterThanOrEqualTo(statement);
+      assertThat(rejection instanceof InvalidRequestException)
+          .isEqualTo(!sql.queryForList("select * from ledger").isEmpty());
+    }
+  }
+
+  private static void tryToPayAsFirstHolder() throws SQLException {
+    try (Connection connection = begin("&sessionVariables=innodb_lock_wait_timeout=0")) {
+      fence(connection, 1, "a");
+      connection.createStatement().execute("insert into ledger values (1)");
+      connection.commit();
+    } catch (SQLException e) {
+      assertThat(e.getMessage()).contains("Lock wait timeout");
     }
   }
 
@@ -153,6 +223,27 @@ class OldSnapshotTest {
   }
 
   @Test
+  void aFenceThatWaitsForItsRowLeavesNoSnapshot() throws Exception {
+    try (Connection earlier = begin("");
+        Connection later = begin("")) {
+      fence(earlier, 1, "b");
+      FutureTask<Boolean> fenced =
+          new FutureTask<>(() -> {
+            fence(later, 2, "b");
+            return true;
+          });
+
+      new Thread(fenced).start();
+      awaitStatementForRowB();
+      earlier.commit();
+      fenced.get();
+      sql.update("insert into ledger values (1)");
+
+      assertThat(payments(later)).isEqualTo(1);
+    }
+  }
+
+  @Test
   void aFenceThatWaitsForItsSecondRowPasses() throws Exception {
     try (Connection earlier = begin("");
         Connection later = begin("")) {
@@ -165,14 +256,14 @@ class OldSnapshotTest {
           });
 
       new Thread(seen).start();
-      awaitStatementForSecondRow();
+      awaitStatementForRowB();
       earlier.commit();
 
       assertThat(seen.get()).isEqualTo(1);
     }
   }
 
-  private static void awaitStatementForSecondRow() throws InterruptedException {
+  private static void awaitStatementForRowB() throws InterruptedException {
     String query = "select id from information_schema.processlist where info like 'INSERT%''b''%'";
 
     while (sql.queryForList(query).isEmpty()) {

@@ -4,6 +4,8 @@ import java.sql.Connection;
 import java.sql.PreparedStatement;
 import java.sql.ResultSet;
 import java.sql.SQLException;
+import java.sql.Statement;
+import java.util.ArrayList;
 import java.util.List;
 
 /**
@@ -11,49 +13,121 @@ import java.util.List;
  *
  * <p>At REPEATABLE READ, the first read fixes the snapshot, but a write sees the newest row. So the
  * fence's write alone would succeed in a transaction that keeps reading data from before the lock.
+ *
+ * <p>The check's own reads take a snapshot if there is none, which would hide later commits from
+ * the caller. A rollback to a savepoint drops it, unless the transaction had used InnoDB before.
  */
 final class MysqlSnapshot {
+  private static final String SAVEPOINT = "SAVEPOINT leasehold_snapshot";
+  private static final String ROLLBACK = "ROLLBACK TO SAVEPOINT leasehold_snapshot";
+
+  private static final String READ_ROW =
+      "SELECT token, claim FROM leasehold_fence WHERE resource = ?";
+
   private static final String ERROR_MARKER = "leasehold_old_snapshot";
+
+  /** With {@code innodb_snapshot_isolation}, MariaDB itself rejects the lock of a newer row. */
+  private static final int RECORD_HAS_CHANGED = 1020;
+
+  /** The claim of a row that was created only to be locked. */
+  private static final String NO_CLAIM = "";
+
+  private record Row(long token, String claim) {
+    static final Row MISSING = new Row(0, NO_CLAIM);
+  }
 
   private MysqlSnapshot() {}
 
-  /** Locks the rows of the fences in the given order, and throws if the snapshot is too old. */
+  /** Throws if the snapshot is too old. It locks the rows of the fences in the given order. */
   static void requireCurrent(Connection connection, List<Fence> fences) throws SQLException {
-    // The first check takes the snapshot if there is none. All rows must be locked by then, or an
-    // earlier holder of another lock could still commit after it.
-    lockRows(connection, fences);
+    try (Statement savepoint = connection.createStatement()) {
+      savepoint.execute(SAVEPOINT);
+      List<Row> seen = readRows(connection, READ_ROW, fences);
+      savepoint.execute(ROLLBACK);
 
-    try (PreparedStatement check = connection.prepareStatement(SqlDialect.MYSQL_SNAPSHOT_CHECK)) {
+      lockRows(connection, fences);
+      List<Row> newest = readRows(connection, READ_ROW + " FOR UPDATE", fences);
+
+      List<Fence> changed = new ArrayList<>();
+      boolean hasCreatedRow = false;
+      for (int i = 0; i < fences.size(); i++) {
+        if (isNew(newest.get(i), fences.get(i))) {
+          hasCreatedRow = true;
+        } else if (!newest.get(i).equals(seen.get(i))) {
+          changed.add(fences.get(i));
+        }
+      }
+      if (changed.isEmpty()) {
+        return;
+      }
+
+      // Either the snapshot is old, or there is none and a holder has committed since the first
+      // read. Only another read, now that all rows are locked, tells these apart.
+      check(connection, changed);
+
+      // If this undid an insert, MariaDB would let an earlier holder write that row unnoticed, and
+      // MySQL would keep a gap lock, which blocks the fences of other names.
+      if (!hasCreatedRow) {
+        savepoint.execute(ROLLBACK);
+      }
+    } catch (SQLException e) {
+      if (e.getErrorCode() == RECORD_HAS_CHANGED
+          || String.valueOf(e.getMessage()).contains(ERROR_MARKER)) {
+        throw oldSnapshot(e);
+      }
+      throw e;
+    }
+  }
+
+  private static List<Row> readRows(Connection connection, String query, List<Fence> fences)
+      throws SQLException {
+    List<Row> rows = new ArrayList<>();
+
+    try (PreparedStatement statement = connection.prepareStatement(query)) {
       for (Fence fence : fences) {
-        execute(check, fence);
+        statement.setString(1, fence.name());
+        try (ResultSet row = statement.executeQuery()) {
+          rows.add(row.next() ? new Row(row.getLong(1), row.getString(2)) : Row.MISSING);
+        }
       }
     }
+    return rows;
   }
 
   private static void lockRows(Connection connection, List<Fence> fences) throws SQLException {
     try (PreparedStatement statement = connection.prepareStatement(SqlDialect.MYSQL_LOCK_ROW)) {
       for (Fence fence : fences) {
+        Row row = newRow(fence);
         statement.setString(1, fence.name());
-        statement.setLong(2, Math.max(fence.token() - 1, 1));
-        statement.setString(3, fence.claim());
+        statement.setLong(2, row.token());
+        statement.setString(3, row.claim());
         statement.executeUpdate();
       }
     }
   }
 
-  private static void execute(PreparedStatement check, Fence fence) throws SQLException {
-    check.setString(1, fence.name());
-    check.setLong(2, fence.token());
-    check.setString(3, fence.name());
+  /** No token is below the first, so its write passes only if the row already has its claim. */
+  private static Row newRow(Fence fence) {
+    return fence.token() > 1 ? new Row(fence.token() - 1, NO_CLAIM) : new Row(1, fence.claim());
+  }
 
-    try (ResultSet row = check.executeQuery()) {
-      // A driver that streams its results reports the error only here.
-      row.next();
-    } catch (SQLException e) {
-      if (String.valueOf(e.getMessage()).contains(ERROR_MARKER)) {
-        throw oldSnapshot(e);
+  /** No earlier holder has written such a row. */
+  private static boolean isNew(Row row, Fence fence) {
+    return row.equals(newRow(fence));
+  }
+
+  private static void check(Connection connection, List<Fence> fences) throws SQLException {
+    try (PreparedStatement check = connection.prepareStatement(SqlDialect.MYSQL_SNAPSHOT_CHECK)) {
+      for (Fence fence : fences) {
+        check.setString(1, fence.name());
+        check.setLong(2, fence.token());
+        check.setString(3, fence.name());
+
+        try (ResultSet row = check.executeQuery()) {
+          // A driver that streams its results reports the error only here.
+          row.next();
+        }
       }
-      throw e;
     }
   }
 
