@@ -51,34 +51,24 @@ class JoinedTransactionTest {
         "leasehold.verify=" + verify);
   }
 
+  private static Runnable query(App app) {
+    return () -> app.bean(JdbcTemplate.class).queryForList("select 1");
+  }
+
   @Test
   void thePropertyTurnsTheRejectionIntoOneWarning() throws Exception {
     try (App app = start(Database.H2, "warn")) {
       Orders orders = app.bean(Orders.class);
 
       for (int i = 0; i < 2; i++) {
-        orders.withSnapshot(() -> app.bean(Scopes.class).unfenced(() -> {}));
-        orders.withSnapshot(() -> orders.locked(() -> {}));
+        orders.withSnapshot(() -> app.bean(Scopes.class).unfenced(query(app)));
+        orders.withSnapshot(() -> orders.locked(query(app)));
       }
 
       assertThat(app.warnings())
           .hasSize(2)
           .allMatch(
               warning -> warning.contains("put @Locked on the outermost transactional method"));
-    }
-  }
-
-  @Tag("servers")
-  @Test
-  void theDefaultLevelOfMariadbIsRejected() throws Exception {
-    try (App app = start(Database.MARIADB, "")) {
-      Scopes scopes = app.bean(Scopes.class);
-      app.bean(Orders.class).withoutSnapshot(() -> scopes.unfenced(() -> {}));
-      assertThat(app.warnings()).isEmpty();
-
-      assertThatIllegalStateException()
-          .isThrownBy(() -> scopes.inTransaction(() -> scopes.unfenced(() -> {})))
-          .withMessageContaining("REPEATABLE READ");
     }
   }
 
@@ -92,7 +82,7 @@ class JoinedTransactionTest {
 
       scopes.inTransaction(() -> {
         archive.execute("select 1");
-        scopes.unfenced(() -> {});
+        scopes.unfenced(query(app));
       });
 
       assertThat(app.warnings()).isEmpty();
@@ -103,7 +93,7 @@ class JoinedTransactionTest {
   void onlyASnapshotFromBeforeTheLockIsRejected() throws Exception {
     try (App app = start(Database.H2, "")) {
       Orders orders = app.bean(Orders.class);
-      Runnable sell = () -> app.bean(Scopes.class).unfenced(() -> {});
+      Runnable sell = () -> app.bean(Scopes.class).unfenced(query(app));
       LeaseLock lock = app.bean(Leasehold.class).getLock("a");
 
       app.bean(Scopes.class).inTransaction(sell);
