@@ -9,6 +9,10 @@ import java.util.Map;
 import java.util.Optional;
 import org.hibernate.Hibernate;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.support.TransactionTemplate;
 import shop.Billing.Customer;
 import shop.Billing.Invoice;
 import shop.Billing.Visit;
@@ -28,8 +32,9 @@ class DoubtfulDataTest extends BillingFixture {
   }
 
   @Test
-  void aDetachedArgumentIsRejected() throws Throwable {
+  void anOutdatedDetachedArgumentIsRejected() throws Throwable {
     Invoice detached = invoice(1);
+    otherHost.execute("update invoice set cents = 1");
 
     assertRejected(detached, "detached");
     assertRejected(List.of(detached), "detached");
@@ -40,6 +45,66 @@ class DoubtfulDataTest extends BillingFixture {
       invoice(1);
       assertRejected(detached, "detached");
     });
+  }
+
+  @Test
+  void aDetachedArgumentThatEqualsItsRowsPasses() throws Throwable {
+    Customer customer = detachedCustomer();
+    otherHost.execute("update rate set cents = 1");
+
+    scopes.fencedWith(customer);
+    scopes.unfencedWith(List.of(invoice(1), query("from seat", Billing.Seat.class).getFirst()));
+    shop.request(() -> scopes.unfencedWith(customer));
+
+    assertThat(app.warnings()).isEmpty();
+  }
+
+  @Test
+  void aDetachedArgumentIgnoresWhatItHasNotLoaded() {
+    Customer customer = customer();
+    otherHost.batchUpdate("update invoice set cents = 1", "delete from customer_phones");
+
+    scopes.fencedWith(customer);
+
+    assertThat(app.warnings()).isEmpty();
+  }
+
+  @ParameterizedTest
+  @ValueSource(
+      strings = {
+        "update customer set city = 'Rome' where id = 1",
+        "update invoice set cents = 1 where id = 2",
+        "insert into invoice (id, cents, due, customer_id) values (9, 1, true, 1)",
+        "insert into card (id, customer_id) values (9, 1)",
+        "update reminder set days = 1",
+        "delete from customer_clubs where members_id = 1",
+        "update customer_branches set city = 'Oslo' where city = 'Rome'",
+        "update customer_phones set phones = case phones when 'a' then 'b' else 'a' end",
+        "update customer_quotas set quotas = 6"
+      })
+  void aDetachedArgumentWithAnOutdatedPartIsRejected(String write) {
+    Customer customer = detachedCustomer();
+    otherHost.execute(write);
+
+    assertRejected(customer, "detached");
+  }
+
+  @Test
+  void aNewArgumentMayReferToAnOutdatedEntity() {
+    Invoice invoice = newInvoice(4);
+    otherHost.execute("update customer set charged = 1");
+
+    scopes.fencedWith(invoice);
+
+    assertThat(app.warnings()).isEmpty();
+  }
+
+  private Customer detachedCustomer() {
+    return new TransactionTemplate(app.bean(PlatformTransactionManager.class))
+        .execute(_ -> {
+          collectionsOf(customer());
+          return customer();
+        });
   }
 
   @Test
@@ -68,10 +133,12 @@ class DoubtfulDataTest extends BillingFixture {
 
   @Test
   void withoutAFenceOnlyAnArgumentFromBeforeTheLockIsRejected() {
-    assertThatThrownBy(() -> scopes.unfencedWith(invoice(1))).hasMessageContaining("detached");
+    Invoice changed = invoice(1);
+    changed.cents++;
+    assertThatThrownBy(() -> scopes.unfencedWith(changed)).hasMessageContaining("detached");
 
     scopes.unfencedWith(newInvoice(4));
-    scopes.lockedWithoutTransaction(() -> scopes.unfencedWith(invoice(1)));
+    scopes.lockedWithoutTransaction(() -> scopes.unfencedWith(changed));
   }
 
   @Test

@@ -7,6 +7,7 @@ import static shop.SmallJpaApp.withOpenInView;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
 import java.util.List;
+import java.util.concurrent.CompletableFuture;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeEach;
@@ -87,6 +88,31 @@ class UnfencedSessionTest {
             fresh.bean(Scopes.class).lockedWithoutTransaction(() -> {});
 
             assertThat(shelf.stock).isEqualTo(99);
+          });
+    }
+  }
+
+  @Test
+  @Tag("servers")
+  void theRefreshLeavesNoSnapshotOnMariadb() {
+    try (App fresh = SmallJpaApp.start(Scopes.class, "database=MARIADB")) {
+      JdbcTemplate database = new JdbcTemplate(fresh.bean(DataSource.class));
+      EntityManagerFactory factory = fresh.bean(EntityManagerFactory.class);
+      EntityManager session = SharedEntityManagerCreator.createSharedEntityManager(factory);
+      Runnable insertElsewhere =
+          () -> database.execute("insert into shelf (id, stock) values (1, 1)");
+      Runnable method =
+          () -> {
+            CompletableFuture.runAsync(insertElsewhere).join();
+            assertThat(session.find(Shelf.class, 1L)).isNotNull();
+          };
+      database.execute("insert into shelf (id, stock) values (0, 100)");
+
+      withOpenInView(
+          fresh,
+          () -> {
+            session.find(Shelf.class, 0L);
+            fresh.bean(Scopes.class).unfenced(method);
           });
     }
   }

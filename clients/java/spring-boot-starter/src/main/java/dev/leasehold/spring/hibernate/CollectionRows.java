@@ -78,6 +78,11 @@ final class CollectionRows {
     return rowsOf(collection.getValue());
   }
 
+  /** Takes the value of an entity's property, which need not be one of Hibernate's wrappers. */
+  List<Row> ofValue(@Nullable Object value) {
+    return value == null ? List.of() : rowsOf(value);
+  }
+
   /** Returns the rows that the session has last read or written. */
   List<Row> snapshotOf(PersistentCollection<?> collection) {
     Object snapshot = collection.getStoredSnapshot();

@@ -26,8 +26,8 @@ enum Doubt {
           + " held, and an update can be lost: implement equals in the value's class"),
 
   DETACHED(
-      "it was given a detached %s without @Version, which keeps its old data, so an update can be"
-          + " lost: pass the ID, and load the entity inside the locked method");
+      "it was given a detached %s without @Version that differs from the database, so an update can"
+          + " be lost: pass the ID, and load the entity inside the locked method");
 
   private final String template;
 
