@@ -18,7 +18,7 @@ import org.springframework.boot.builder.SpringApplicationBuilder;
 import org.springframework.context.ConfigurableApplicationContext;
 
 /** A running application, and the warnings that the starter has logged for it. */
-record App(ConfigurableApplicationContext context, ListAppender<ILoggingEvent> log)
+public record App(ConfigurableApplicationContext context, ListAppender<ILoggingEvent> log)
     implements AutoCloseable {
   /** Another client of the applications' default store. */
   static final Leasehold OTHER_HOST = Leasehold.connect("memory:");
@@ -30,7 +30,7 @@ record App(ConfigurableApplicationContext context, ListAppender<ILoggingEvent> l
     return start(List.of(bean), properties);
   }
 
-  static App start(List<Class<?>> beans, String... properties) {
+  public static App start(List<Class<?>> beans, String... properties) {
     ListAppender<ILoggingEvent> log = new ListAppender<>();
 
     ConfigurableApplicationContext context =
@@ -66,7 +66,7 @@ record App(ConfigurableApplicationContext context, ListAppender<ILoggingEvent> l
     return hold.isEmpty();
   }
 
-  <T> T bean(Class<T> type) {
+  public <T> T bean(Class<T> type) {
     return context.getBean(type);
   }
 

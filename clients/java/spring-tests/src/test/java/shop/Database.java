@@ -14,7 +14,7 @@ import java.util.concurrent.atomic.AtomicInteger;
 import org.springframework.util.FileSystemUtils;
 
 /** The databases of the tests. A server starts at its first use, and stops with the JVM. */
-enum Database {
+public enum Database {
   POSTGRESQL,
   MARIADB,
   /** The server of {@link #MARIADB}, in sessions that ignore {@code CHECK} constraints. */
@@ -28,7 +28,7 @@ enum Database {
   private String urlFormat;
 
   /** Returns the URL of a new, empty database. */
-  synchronized String create() throws Exception {
+  public synchronized String create() throws Exception {
     if (this == MARIADB_WITHOUT_CHECKS) {
       return MARIADB.create() + "&sessionVariables=check_constraint_checks=0";
     }

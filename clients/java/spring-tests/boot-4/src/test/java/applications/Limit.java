@@ -1,0 +1,56 @@
+package applications;
+
+import java.util.List;
+
+/**
+ * The exceptions to the checks. The manual's page on Spring has the same list.
+ *
+ * <p>An exception excuses only a run in which the {@link Observer} has seen its situation. One that
+ * is a rejection also needs its error.
+ */
+enum Limit {
+  FENCE_IN_AN_EARLIER_TRANSACTION(Effect.REJECTION, "transaction that began under its lock"),
+  JOINED_SNAPSHOT(Effect.REJECTION, "at REPEATABLE READ"),
+  CHANGED_DETACHED_ARGUMENT(Effect.REJECTION, "it was given a detached"),
+  FILTERED_OR_BULK_UPDATED_SESSION(Effect.OTHER_RESULT),
+  SNAPSHOT_AT_THE_FENCE(Effect.OTHER_RESULT),
+
+  OLD_READS_UNDER_A_LOCK_BY_HAND(Effect.LOST_UPDATE),
+  CACHED_READS_OF_A_JOINED_TRANSACTION(Effect.LOST_UPDATE),
+  DETACHED_ARGUMENT_WITHOUT_A_SESSION(Effect.LOST_UPDATE);
+
+  enum Effect {
+    REJECTION,
+    OTHER_RESULT,
+    LOST_UPDATE
+  }
+
+  private final Effect effect;
+  private final String error;
+
+  Limit(Effect effect) {
+    this(effect, "");
+  }
+
+  Limit(Effect effect, String error) {
+    this.effect = effect;
+    this.error = error;
+  }
+
+  boolean excusesHarm(Run run, Run control) {
+    return switch (effect) {
+      case REJECTION ->
+          run.reason().contains(error) && agreeSoFar(run.results(), control.results());
+      case OTHER_RESULT -> true;
+      case LOST_UPDATE -> false;
+    };
+  }
+
+  boolean excusesLostUpdate() {
+    return effect == Effect.LOST_UPDATE;
+  }
+
+  private static boolean agreeSoFar(List<String> results, List<String> control) {
+    return results.size() <= control.size() && results.equals(control.subList(0, results.size()));
+  }
+}

@@ -1,0 +1,196 @@
+package applications;
+
+import applications.Program.Library;
+import applications.Step.Argument;
+import applications.Step.Operation;
+import applications.Step.Style;
+import java.util.ArrayDeque;
+import java.util.Deque;
+import java.util.EnumSet;
+import java.util.HashSet;
+import java.util.Set;
+import org.springframework.transaction.annotation.Isolation;
+
+/** Follows a run, and notes which checks apply to it and which {@link Limit}s it has met. */
+final class Observer {
+  final Set<Limit> limits = EnumSet.noneOf(Limit.class);
+
+  /** The accounts that the program has written without their lock, which no lock can make right. */
+  final Set<Long> writtenWithoutLock = new HashSet<>();
+
+  /** Whether a method was locked while the session may have lacked another connection's commit. */
+  boolean hadOutdatedEntity;
+
+  private final Program program;
+  private final Ledger ledger;
+  private final Deque<Transaction> transactions = new ArrayDeque<>();
+  private final Deque<Held> locks = new ArrayDeque<>();
+
+  private boolean hasUsedSharedAccount;
+  private boolean hasOtherCommitted;
+  private boolean hasFilteredOrBulkUpdated;
+
+  private record Held(long account, boolean isByHand) {}
+
+  private static final class Transaction {
+    boolean isRepeatableRead;
+    Set<Held> locksAtBegin;
+    boolean hasUsedTable;
+    boolean hasSnapshotOfFence;
+    final Set<Long> written = new HashSet<>();
+
+    /** The number of running methods that joined it after it had used a table. */
+    int lateMethods;
+
+    boolean beganUnderLockOf(long account) {
+      return locksAtBegin.stream().anyMatch(held -> held.account() == account);
+    }
+  }
+
+  Observer(Program program, Ledger ledger) {
+    this.program = program;
+    this.ledger = ledger;
+  }
+
+  void inNewTransaction(Isolation isolation, Runnable body) {
+    Transaction transaction = new Transaction();
+    transaction.locksAtBegin = Set.copyOf(locks);
+    transaction.isRepeatableRead =
+        isolation == Isolation.REPEATABLE_READ
+            || (isolation == Isolation.DEFAULT && program.server().isMariadb());
+
+    transactions.push(transaction);
+    body.run();
+    transactions.pop();
+  }
+
+  void noteWork(Operation operation, long account, boolean isLocked) {
+    hasUsedSharedAccount |= account == Tables.SHARED_ACCOUNT;
+    hasFilteredOrBulkUpdated |=
+        operation == Operation.READ_FILTERED || operation == Operation.BULK_UPDATE;
+
+    // The flush of an edit may come after the release.
+    if (operation.writes() && (!isLocked || operation == Operation.EDIT)) {
+      writtenWithoutLock.add(account);
+    }
+    if (operation.writes()) {
+      transactions.forEach(transaction -> transaction.written.add(account));
+    }
+    noteStatement(operation.readsWithoutRowLock());
+  }
+
+  void noteFence() {
+    if (transactions.element().hasUsedTable) {
+      noteSnapshotOfFence();
+    }
+    noteStatement(/* readsWithoutRowLock= */ true);
+  }
+
+  private void noteSnapshotOfFence() {
+    Transaction current = transactions.element();
+    current.hasSnapshotOfFence = program.server().isMariadb() && current.isRepeatableRead;
+  }
+
+  private void noteStatement(boolean readsWithoutRowLock) {
+    if (transactions.peek() instanceof Transaction current) {
+      current.hasUsedTable = true;
+
+      boolean readsSnapshot = readsWithoutRowLock || !program.server().isMariadb();
+      noteIf(current.lateMethods > 0 && readsSnapshot, Limit.JOINED_SNAPSHOT);
+    }
+  }
+
+  void noteOtherCommit() {
+    hasOtherCommitted = true;
+    noteIf(
+        transactions.stream().anyMatch(transaction -> transaction.hasSnapshotOfFence),
+        Limit.SNAPSHOT_AT_THE_FENCE);
+  }
+
+  /** Is called before the lock is acquired. Returns the body to run under it. */
+  Runnable noteLock(Step.Lock step, long account, Runnable body) {
+    boolean hasEntities = ledger instanceof JpaLedger jpa && jpa.hasEntities();
+    Transaction joined = transactions.peek();
+    boolean isLate = joined != null && !joined.beganUnderLockOf(account);
+    if (step.style() != Style.BLOCK) {
+      noteSession(step, account, hasEntities);
+    }
+
+    Runnable work =
+        switch (step.style()) {
+          case BLOCK -> {
+            boolean hasOldReads = hasEntities || (isLate && joined.hasUsedTable);
+            noteIf(hasOldReads, Limit.OLD_READS_UNDER_A_LOCK_BY_HAND);
+            yield body;
+          }
+          case METHOD, TRANSACTIONAL_METHOD ->
+              isLate ? noteLateMethod(joined, hasEntities, body) : body;
+          case FENCED_METHOD -> {
+            Held byMethod = new Held(account, /* isByHand= */ false);
+            boolean isEarlier = joined != null && !joined.locksAtBegin.contains(byMethod);
+            noteIf(isEarlier, Limit.FENCE_IN_AN_EARLIER_TRANSACTION);
+            yield () -> afterFence(step, hasEntities, body);
+          }
+        };
+
+    // A failure ends the run, so nothing needs to be undone after one.
+    return () -> {
+      locks.push(new Held(account, step.style() == Style.BLOCK));
+      if (joined == null && step.style().isTransactional()) {
+        inNewTransaction(Isolation.DEFAULT, work);
+      } else {
+        work.run();
+      }
+      locks.pop();
+    };
+  }
+
+  private void noteSession(Step.Lock step, long account, boolean hasEntities) {
+    hadOutdatedEntity |= hasEntities && hasUsedSharedAccount && hasOtherCommitted;
+    noteIf(hasEntities && hasFilteredOrBulkUpdated, Limit.FILTERED_OR_BULK_UPDATED_SESSION);
+
+    if (step.argument() != Argument.ONLY_ID) {
+      boolean hasSession = ((JpaLedger) ledger).hasSession() || step.style().isTransactional();
+      noteIf(!hasSession, Limit.DETACHED_ARGUMENT_WITHOUT_A_SESSION);
+      noteIf(
+          transactions.peek() instanceof Transaction current && current.written.contains(account),
+          Limit.CHANGED_DETACHED_ARGUMENT);
+    }
+  }
+
+  /** Notes a method without a fence that joins a transaction from before its lock. */
+  private Runnable noteLateMethod(Transaction joined, boolean hasEntities, Runnable body) {
+    if (!joined.isRepeatableRead) {
+      boolean hasCache = joined.hasUsedTable && program.library() == Library.MYBATIS;
+      noteIf(hasEntities || hasCache, Limit.CACHED_READS_OF_A_JOINED_TRANSACTION);
+      return body;
+    }
+
+    boolean hasSession = joined.hasUsedTable && program.library() != Library.JDBC;
+    noteIf(hasEntities || hasSession, Limit.JOINED_SNAPSHOT);
+    if (!joined.hasUsedTable) {
+      return body;
+    }
+
+    return () -> {
+      joined.lateMethods++;
+      body.run();
+      joined.lateMethods--;
+    };
+  }
+
+  /** The comparison of entities with their rows follows the fence's write. */
+  private void afterFence(Step.Lock step, boolean hasEntities, Runnable body) {
+    if (hasEntities || step.argument() != Argument.ONLY_ID) {
+      noteSnapshotOfFence();
+    }
+    noteFence();
+    body.run();
+  }
+
+  private void noteIf(boolean isMet, Limit limit) {
+    if (isMet) {
+      limits.add(limit);
+    }
+  }
+}
