@@ -59,6 +59,8 @@ class Acquisition:
 
     _stale_grants = _restarts = 0
     _retry_delay = 0.05
+    _is_reported = False
+    """Whether `_wait_until` has something to do during a long wait."""
     refusal: Message | None = None
     """The response `busy`, which may say why."""
 
@@ -133,26 +135,25 @@ class Acquisition:
             hold = self.hold = self._new_hold(connection)
             call = hold.send(fields)
             hold.is_logged = log.isEnabledFor(INFO)
-            # The fast path: the agent and the store have responded before, and nothing is logged.
-            if connection.version and self._pool.has_seen_store and not hold.is_logged:
-                yield from self._wait_until(call, call.until)
-            else:
+            # Once the agent and the store have responded, only the log needs stages.
+            if not (connection.version and self._pool.has_seen_store and not hold.is_logged):
                 yield from self._wait_in_stages(call)
+            elif self._is_reported:
+                # Plan no report for a free lock. At a whole second, one timer serves all waiters.
+                until = call.until
+                next_second = call.until = call.sent // 1 + 1
+                yield call
+                if not call.is_done:
+                    yield from self._wait_until(call, until + (call.until - next_second))
+            else:
+                yield call
             if not call.is_done and connection.version and self._request.get("wait_ms") == 0:
                 yield from self._wait_while_agent_responds(call)
 
             if (response := call.response) is None:
                 self._recover(hold, call)
-            elif response.get("error") == "lost":
-                # The grant was lost before the agent could report it.
-                hold.forget()
-                self._count_stale_grant(protocol.error_of(response))
-            elif response.get("code") == "under_run" and "main_thread" not in self._request:
-                # A `leasehold run` above this process has the lock, and may be waiting for us.
-                hold.forget()
-                self._request = self._request | {"main_thread": self._blocks_main_thread(call)}
             elif "error" in response:
-                raise protocol.error_of(response)
+                self._prepare_retry(hold, response)
             elif not self._is_grant(response):
                 hold.forget()
                 self.refusal = response
@@ -161,6 +162,19 @@ class Acquisition:
                 return hold
 
             self._shorten_wait()
+
+    def _prepare_retry(self, hold: Hold, response: Message) -> None:
+        """Raise the error of a response, unless it asks for another attempt."""
+        if response["error"] == "lost":
+            # The grant was lost before the agent could report it.
+            hold.forget()
+            self._count_stale_grant(protocol.error_of(response))
+        elif response.get("code") == "under_run" and "main_thread" not in self._request:
+            # A `leasehold run` above this process has the lock, and may be waiting for its exit.
+            hold.forget()
+            self._request = self._request | {"main_thread": self._blocks_main_thread(hold.request)}
+        else:
+            raise protocol.error_of(response)
 
     def _wait_until(self, call: Call, until: float) -> Flow[None]:
         call.until = until

@@ -73,7 +73,7 @@ def task_owner() -> object:
 
 def enclosing_sections() -> list[Section]:
     """Return the open sections of this context, the oldest first."""
-    return [section for each in _enclosing.get() if (section := each()) and section.is_open()]
+    return [each for ref in _enclosing.get() if (each := ref()) and each.table is not None]
 
 
 class Section:
@@ -123,8 +123,9 @@ class Section:
             section._expects_exit = True
             return section
         section.is_paired = section._expects_exit = True
-        section._frame = id(frame), frame.f_code  # the frame itself would keep its locals alive
-        if frame.f_code.co_flags & GENERATOR_FLAGS:
+        code = frame.f_code
+        section._frame = id(frame), code  # the frame itself would keep its locals alive
+        if code.co_flags & GENERATOR_FLAGS:
             outer = enclosing_block(frame)
             section._outer_frame = id(outer), outer.f_code
         return section
@@ -144,13 +145,13 @@ class Section:
         self.serial_number = next(_serial_numbers)
         self.table = table
 
-        earlier = _enclosing.get()[1 - _MAX_ENCLOSING :]
-        still_open = [each for each in earlier if (section := each()) and section.is_open()]
-        _enclosing.set((*still_open, weakref.ref(self)))
-
-    def is_open(self) -> bool:
-        """Return whether it has begun, and has not been closed."""
-        return self.table is not None
+        # Usually the only earlier section has ended, and has been freed.
+        earlier = _enclosing.get()
+        if not earlier or (len(earlier) == 1 and earlier[0]() is None):
+            _enclosing.set((weakref.ref(self),))
+        else:
+            kept = enclosing_sections()[1 - _MAX_ENCLOSING :]
+            _enclosing.set(tuple(map(weakref.ref, (*kept, self))))
 
     def close(self) -> Hold | None:
         """Leave the section. Return its hold if no other section has it. May be repeated."""

@@ -140,7 +140,7 @@ class LoopConnection(Connection):
             delay = min(when - now(), MAX_POLL_INTERVAL)
             old = self._timer
             self._timer = self.loop.call_later(delay, self._on_timer)
-            self._planned = now() + delay
+            self._planned = min(when, now() + delay)
             if old:
                 old.cancel()
 

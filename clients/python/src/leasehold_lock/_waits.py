@@ -48,6 +48,7 @@ _MAX_HOLDS = 64
 class ReportedAcquisition(Acquisition):
     """A wait that reports what it blocks. It does so itself, so that its own stack is running."""
 
+    _is_reported = True
     _is_standby = False
     _reported: Call | None = None
     """The request of the last report. A repeated request needs a report of its own."""
