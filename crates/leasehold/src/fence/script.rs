@@ -70,8 +70,8 @@ impl Dialect {
         match self {
             Dialect::Postgres => format!("{PROBE};{writes}"),
             Dialect::MySql => {
-                let checks = snapshot::checks(fences);
-                format!("{PROBE};{checks};{writes};{MYSQL_END}")
+                let checked_writes = snapshot::checked_writes(fences, &writes);
+                format!("{PROBE};{checked_writes};{MYSQL_END}")
             }
             Dialect::Sqlite => format!("{writes};{SQLITE_END}"),
         }

@@ -3,42 +3,41 @@
 //! That check reads, and so takes a snapshot if there is none, which would hide later commits from
 //! the caller. A rollback to a savepoint drops it, unless the transaction had used InnoDB before.
 //!
-//! The rollback must not undo the insert of a fence's row. MariaDB would then let an earlier holder
-//! write unnoticed, and MySQL would keep a gap lock, which blocks the fences of other names. So the
-//! existing rows are checked before the rollback, and the others are created after it.
+//! In that case, the rollback should not undo the insert of a fence's row. MariaDB would release its
+//! lock, and MySQL would keep a gap lock, which blocks the fences of other names. New rows need no
+//! check, so the script ends before the rollback if all rows are new.
 
 use super::Fence;
 use super::script::{Dialect, without_comments};
 
-const SAVEPOINT: &str = "SAVEPOINT leasehold_snapshot";
-const ROLLBACK: &str = "ROLLBACK TO SAVEPOINT leasehold_snapshot";
-
-/// Returns the statements, after which the rows of all fences are locked.
-pub(super) fn checks(fences: &[(&str, Fence)]) -> String {
+/// Returns the statements that check the snapshot, and execute the fences' `writes`.
+pub(super) fn checked_writes(fences: &[(&str, Fence)], writes: &str) -> String {
     let rows: Vec<Row> = fences
         .iter()
         .enumerate()
         .map(|(index, &(name, fence))| Row::new(index, name, fence))
         .collect();
-    let each = |statement: fn(&Row) -> String| {
-        let statements: Vec<String> = rows.iter().map(statement).collect();
-        statements.join(";")
-    };
 
-    [
-        SAVEPOINT,
-        &each(Row::find),
-        // A lock may wait for an earlier holder's commit, which the check's snapshot must include.
-        ROLLBACK,
-        &each(Row::lock_found),
-        &each(Row::check_found),
-        ROLLBACK,
-        &each(Row::lock_or_create),
-        // Only this check can leave a snapshot: if it has waited for the first commit of a name.
-        &each(Row::find_late),
-        &each(Row::check_found),
-    ]
-    .join(";")
+    // The first check takes a snapshot if there is none, so all earlier holders must have finished.
+    let mut statements = vec!["SAVEPOINT leasehold_snapshot".to_owned()];
+    statements.extend(rows.iter().map(Row::lock_or_create));
+    statements.extend(rows.iter().map(|row| row.find("TRUE")));
+    statements.extend(rows.iter().map(Row::check_found));
+    statements.push(writes.to_owned());
+
+    let is_new: Vec<String> = rows.iter().map(Row::is_not_found).collect();
+    statements.extend(rows.first().map(|row| row.end_if(&is_new.join(" AND "))));
+    statements.push("ROLLBACK TO SAVEPOINT leasehold_snapshot".to_owned());
+
+    // A set can have both kinds of rows. An earlier holder may now create one that was new.
+    if rows.len() > 1 {
+        statements.extend(rows.iter().map(Row::lock_or_create));
+        statements.extend(rows.iter().map(|row| row.find(&row.is_not_found())));
+        statements.extend(rows.iter().map(Row::check_found));
+    }
+
+    statements.push(writes.to_owned());
+    statements.join(";")
 }
 
 /// The row of one fence. A script cannot branch, so a statement skips it if `variable` is `NULL`.
@@ -68,12 +67,23 @@ impl Row {
         }
     }
 
-    fn find(&self) -> String {
-        self.fill(include_str!("mysql_find_row.sql"), &[&self.resource])
+    fn lock_or_create(&self) -> String {
+        let previous = self.token.saturating_sub(1).max(1).to_string();
+        self.fill(
+            include_str!("mysql_lock_row.sql"),
+            &[&self.resource, &previous, &self.new_claim],
+        )
     }
 
-    fn lock_found(&self) -> String {
-        self.fill(include_str!("mysql_lock_found_row.sql"), &[])
+    fn find(&self, is_unchecked: &str) -> String {
+        self.fill(
+            include_str!("mysql_find_row.sql"),
+            &[is_unchecked, &self.new_claim, &self.resource],
+        )
+    }
+
+    fn is_not_found(&self) -> String {
+        format!("{} IS NULL", self.variable)
     }
 
     fn check_found(&self) -> String {
@@ -85,18 +95,10 @@ impl Row {
         )
     }
 
-    fn lock_or_create(&self) -> String {
-        let previous = self.token.saturating_sub(1).max(1).to_string();
+    fn end_if(&self, condition: &str) -> String {
         self.fill(
-            include_str!("mysql_lock_row.sql"),
-            &[&self.resource, &previous, &self.new_claim],
-        )
-    }
-
-    fn find_late(&self) -> String {
-        self.fill(
-            include_str!("mysql_find_late_row.sql"),
-            &[&self.new_claim, &self.resource],
+            include_str!("mysql_end_if_new.sql"),
+            &[&self.resource, condition],
         )
     }
 

@@ -3,13 +3,14 @@
 
 use futures_util::future::join_all;
 use leasehold::fence::{Dialect, FenceError};
-use leasehold::{Client, Guard, LockSet};
+use leasehold::{Client, Guard, GuardSet, Lock, LockSet};
 use leasehold_testkit::mysql::MysqlServer;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error as MyError};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// A server whose table `counter` has a row for each of the names `0` to `99`.
+/// A server whose table `counter` has a row for each of the names `0` to `299`.
 struct Shop {
     server: MysqlServer,
     locks: Client,
@@ -23,8 +24,8 @@ impl Shop {
 
     async fn start(isolation: &str) -> Shop {
         let option = format!("--loose-innodb-snapshot-isolation={isolation}");
-        let server = MysqlServer::start_with(&[&option, "--max-connections=300"]);
-        let rows: Vec<String> = (0..100).map(|name| format!("({name}, 0)")).collect();
+        let server = MysqlServer::start_with(&[&option, "--max-connections=400"]);
+        let rows: Vec<String> = (0..300).map(|name| format!("({name}, 0)")).collect();
         server.query(&format!(
             "CREATE DATABASE app; USE app;\n{};
              CREATE TABLE counter (name int PRIMARY KEY, value int); INSERT INTO counter VALUES {}",
@@ -44,10 +45,19 @@ impl Shop {
 
     /// Returns a new holder. The previous one has lost the lock, but can still write.
     async fn next_holder(&self, name: usize) -> Guard {
-        let name = name.to_string();
+        self.free_lock(name).await.acquire().await.unwrap()
+    }
+
+    async fn next_holders(&self, names: RangeInclusive<usize>) -> GuardSet {
+        let locks = join_all(names.map(|name| self.free_lock(name))).await;
+        LockSet::new(locks).unwrap().acquire().await.unwrap()
+    }
+
+    async fn free_lock(&self, name: usize) -> Lock {
+        // With leading zeros, the rows are in the order of the numbers.
+        let name = format!("{name:03}");
         self.locks.revoke_now(&name).await.unwrap();
-        let lock = self.locks.mutex(&*name).unwrap().local_queue(false);
-        lock.acquire().await.unwrap()
+        self.locks.mutex(&*name).unwrap().local_queue(false)
     }
 
     async fn commit_as_next_holder(&self, name: usize) {
@@ -122,19 +132,29 @@ async fn old_snapshot_gives_the_documented_error() {
 #[tokio::test]
 async fn fence_waits_for_the_previous_holders_commit() {
     for shop in Shop::start_all().await {
-        for round in 1..=2 {
+        // Each name has no row at first.
+        for (name, has_written, round) in [(0, false, 1), (0, false, 2), (1, true, 1), (1, true, 2)]
+        {
             let (mut previous, mut tx) = (shop.begin().await, shop.begin().await);
-            let guard = shop.next_holder(0).await;
+            let guard = shop.next_holder(name).await;
             fence(&mut previous, &guard).await.unwrap();
-            let guard = shop.next_holder(0).await;
+            if has_written {
+                let write = "UPDATE counter SET value = value + 1 WHERE name = 9";
+                tx.query_drop(write).await.unwrap();
+            }
+            let guard = shop.next_holder(name).await;
 
             let (result, ()) = tokio::join!(fence(&mut tx, &guard), async {
                 shop.wait_for_blocked_transaction().await;
-                increment_and_commit(&mut previous, 0).await;
+                increment_and_commit(&mut previous, name).await;
             });
 
             result.unwrap();
-            assert_eq!(read(&mut tx, 0).await, round);
+            if !has_written {
+                increment_and_commit(&mut shop.begin().await, 8).await;
+                assert_eq!(read(&mut tx, 8).await, round, "a snapshot is left");
+            }
+            assert_eq!(read(&mut tx, name).await, round);
             tx.query_drop("COMMIT").await.unwrap();
         }
     }
@@ -146,8 +166,7 @@ async fn set_with_a_new_and_an_existing_row_is_checked_and_leaves_no_snapshot() 
         let (mut old_tx, mut tx) = (shop.begin().await, shop.begin().await);
         read(&mut old_tx, 1).await;
         shop.commit_as_next_holder(1).await;
-        let locks = ["0", "1"].map(|name| shop.locks.mutex(name).unwrap());
-        let set = LockSet::new(locks).unwrap().acquire().await.unwrap();
+        let set = shop.next_holders(0..=1).await;
 
         let result = set.fence_with(Dialect::MySql, |sql| old_tx.query_drop(sql));
         assert!(is_old_snapshot(&result.await));
@@ -174,66 +193,84 @@ async fn earlier_write_survives_and_other_names_are_not_blocked() {
     assert_eq!(read(&mut tx, 0).await, 7);
 }
 
+#[derive(Clone, Copy, Debug)]
+struct Race {
+    name: usize,
+    has_row: bool,
+    has_read: bool,
+    /// True if the fence is that of a set, whose other lock has a row.
+    is_set: bool,
+    /// The index of the statement before which an earlier holder tries to commit.
+    position: usize,
+}
+
+const MAX_STATEMENTS: usize = 24;
+
 #[tokio::test]
 async fn earlier_holder_is_never_missed_between_two_statements() {
-    const MAX_STATEMENTS: usize = 16;
-
     for shop in Shop::start_all().await {
-        let mut cases = Vec::new();
-        for position in 0..MAX_STATEMENTS {
-            for (has_row, has_read) in [(false, false), (false, true), (true, false), (true, true)]
-            {
-                let name = cases.len();
-                if has_row {
-                    shop.commit_as_next_holder(name).await;
+        let mut races = Vec::new();
+        for (has_row, is_set) in [(false, false), (true, false), (false, true)] {
+            for has_read in [false, true] {
+                for position in 0..MAX_STATEMENTS {
+                    let name = 2 * races.len();
+                    races.push(Race {
+                        name,
+                        has_row,
+                        has_read,
+                        is_set,
+                        position,
+                    });
                 }
-                cases.push(fence_beside_earlier_holder(&shop, name, has_read, position));
             }
         }
 
-        let statement_counts = join_all(cases).await;
+        // On MySQL, a set that has read keeps a gap lock. These rows confine it to its own name.
+        for race in &races {
+            shop.commit_as_next_holder(race.name + 1).await;
+            if race.has_row {
+                shop.commit_as_next_holder(race.name).await;
+            }
+        }
 
-        assert!(statement_counts.iter().all(|n| *n <= MAX_STATEMENTS));
+        join_all(races.into_iter().map(|race| play(&shop, race))).await;
     }
 }
 
-/// An earlier holder tries to commit before one statement of the script. Returns their number.
-async fn fence_beside_earlier_holder(
-    shop: &Shop,
-    name: usize,
-    has_read: bool,
-    position: usize,
-) -> usize {
+async fn play(shop: &Shop, race: Race) {
+    let name = race.name;
     let earlier = shop.next_holder(name).await;
-    let guard = shop.next_holder(name).await;
+    let names = name..=name + usize::from(race.is_set);
+    let set = shop.next_holders(names).await;
     let (mut earlier_tx, mut tx) = (shop.begin().await, shop.begin().await);
     let brief_waits = "SET innodb_lock_wait_timeout = 1";
     earlier_tx.query_drop(brief_waits).await.unwrap();
-    if has_read {
+    if race.has_read {
         read(&mut tx, name).await;
     }
 
-    let (mut statement_count, mut has_committed) = (0, false);
+    let mut has_committed = false;
     let execute = async |script: String| {
-        statement_count = script.split(';').count();
+        assert!(script.split(';').count() <= MAX_STATEMENTS);
         for (index, statement) in script.split(';').enumerate() {
-            if index == position && fence(&mut earlier_tx, &earlier).await.is_ok() {
-                increment_and_commit(&mut earlier_tx, name).await;
-                has_committed = true;
+            if index == race.position {
+                has_committed = fence(&mut earlier_tx, &earlier).await.is_ok();
+                if has_committed {
+                    increment_and_commit(&mut earlier_tx, name).await;
+                }
+                earlier_tx.query_drop("ROLLBACK").await?;
             }
             tx.query_drop(statement).await?;
         }
         Ok(())
     };
-    let result = guard.fence_with(Dialect::MySql, execute).await;
+    let result = set.fence_with(Dialect::MySql, execute).await;
 
-    let case = format!("lock {name}, statement {position}: {result:?}");
-    if has_read && has_committed {
-        assert!(is_old_snapshot(&result), "{case}");
+    if race.has_read && has_committed {
+        assert!(is_old_snapshot(&result), "{race:?}: {result:?}");
     } else {
-        assert!(result.is_ok(), "{case}");
-        let committed = read(&mut shop.begin().await, name).await;
-        assert_eq!(read(&mut tx, name).await, committed, "{case}");
+        assert!(result.is_ok(), "{race:?}: {result:?}");
+        let committed = read(&mut earlier_tx, name).await;
+        assert_eq!(read(&mut tx, name).await, committed, "{race:?}");
     }
-    statement_count
 }
