@@ -22,6 +22,7 @@ extern crate std;
 
 pub mod access;
 mod claim;
+pub mod deadlock;
 pub mod hand_off;
 mod holder;
 mod lease;
@@ -43,7 +44,7 @@ pub use holder::{
 };
 pub use lease::Timing;
 pub use local_queue::{LocalQueue, QueueEvent, QueueOptions, Ticket};
-pub use name::{NameError, ResourceName};
+pub use name::{NameError, ResourceName, fnv1a};
 pub use policy::{Durability, HoldPolicy, PolicyError, Renewal};
 pub use request::{
     Block, Blocker, ClaimOptions, ClaimReply, Confirmation, Grant, LeaseSpan, LeaseTerms,

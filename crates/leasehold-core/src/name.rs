@@ -23,6 +23,10 @@ impl ResourceName {
     #[doc(hidden)]
     pub const NOTICE: &str = "\u{1}{notice}:";
 
+    /// The prefix of the notices about waits, whose content is in their labels.
+    #[doc(hidden)]
+    pub const WAIT_NOTICE: &str = "\u{1}{notice}:wait:";
+
     /// Validates `name`.
     ///
     /// # Errors
@@ -99,17 +103,30 @@ impl ResourceName {
             return Err(NameError::NoStripes);
         }
 
-        // The two constants are the prime and the offset basis of FNV-1a.
-        let mix =
-            |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
-        let hash = key.as_ref().iter().fold(0xcbf2_9ce4_8422_2325, mix);
+        let hash = fnv1a(key.as_ref().iter().copied());
         ResourceName::new(&format!("{self}#{}/{stripes}", hash % u64::from(stripes)))
+    }
+
+    /// True for the name of a notice.
+    #[doc(hidden)]
+    pub fn is_notice(&self) -> bool {
+        self.0.starts_with(Self::NOTICE)
     }
 
     /// The name as it was given.
     pub fn as_str(&self) -> &str {
         &self.0
     }
+}
+
+/// The 64-bit FNV-1a hash, which is the same in every process and version.
+pub fn fnv1a(bytes: impl Iterator<Item = u8>) -> u64 {
+    const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const PRIME: u64 = 0x0000_0100_0000_01b3;
+
+    bytes.fold(OFFSET_BASIS, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(PRIME)
+    })
 }
 
 impl AsRef<str> for ResourceName {

@@ -164,7 +164,7 @@ impl Round {
         // A majority is free once the last of its earliest nodes is.
         let lease_left = delays.get(majority(self.nodes) - 1).copied().flatten();
 
-        (Blocker { by, lease_left }, their_votes)
+        (Blocker::mutex(by, lease_left), their_votes)
     }
 }
 
@@ -184,10 +184,10 @@ mod tests {
     const OWN_CLAIM: ClaimId = ClaimId::new(5, 5);
 
     fn held(owner: u64, left_ms: u64) -> Vote {
-        Vote::Held(Blocker {
-            by: Some(ClaimId::new(owner, owner)),
-            lease_left: Some(Duration::from_millis(left_ms)),
-        })
+        Vote::Held(Blocker::mutex(
+            Some(ClaimId::new(owner, owner)),
+            Some(Duration::from_millis(left_ms)),
+        ))
     }
 
     fn outcome(nodes: usize, votes: &[Vote]) -> Option<RoundOutcome> {

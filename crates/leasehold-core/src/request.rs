@@ -119,6 +119,19 @@ pub struct Blocker {
     pub by: Option<ClaimId>,
     /// The remaining time of its lease; `None` if that never expires.
     pub lease_left: Option<Duration>,
+    /// True if the lock is in use as a semaphore or a read-write lock.
+    pub has_permits: bool,
+}
+
+impl Blocker {
+    /// The holder of a mutex.
+    pub const fn mutex(by: Option<ClaimId>, lease_left: Option<Duration>) -> Blocker {
+        Blocker {
+            by,
+            lease_left,
+            has_permits: false,
+        }
+    }
 }
 
 /// The reply to a claim request.

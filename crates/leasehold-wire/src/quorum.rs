@@ -264,7 +264,7 @@ impl VoteReply {
                     let is_single_server =
                         by.is_none() && crate::Record::read(value).claim().is_some();
 
-                    let vote = VoteReply::Vote(Vote::Held(Blocker { by, lease_left }));
+                    let vote = VoteReply::Vote(Vote::Held(Blocker::mutex(by, lease_left)));
                     return Ok(if is_single_server {
                         VoteReply::SingleServer
                     } else {
@@ -419,10 +419,10 @@ mod tests {
     #[test]
     fn rejection_names_blocking_claim() {
         let held = |by| {
-            VoteReply::Vote(Vote::Held(Blocker {
+            VoteReply::Vote(Vote::Held(Blocker::mutex(
                 by,
-                lease_left: Some(Duration::from_millis(17)),
-            }))
+                Some(Duration::from_millis(17)),
+            )))
         };
         assert_eq!(
             blocked_by(&format!("{CLAIM}+0@7")),

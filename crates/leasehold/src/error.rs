@@ -46,6 +46,9 @@ pub enum ErrorKind {
     Unsupported,
     /// Other claims held the lock until the timeout of `using`, so the work did not run.
     Busy,
+    /// The wait could never end, since the holders of its lock wait for the caller's own locks.
+    /// Release those. The work did not run, and another client has not done it either.
+    Deadlock,
 }
 
 /// What has happened, where code must know more than the kind. No code reads a message for this.

@@ -10,5 +10,6 @@ pub use crate::error::ErrorCause;
 pub use crate::finding::text;
 pub use crate::lock::kinds::PoolMembers;
 pub use crate::lock::notice::{Notice, StoreSnapshot};
+pub use crate::lock::waits::{Caller, CallerFacts, Cycle, CycleStep, HoldRef, OuterRuns, RunTerms};
 pub use crate::net::file::open_text;
 pub use crate::runtime::{ClientLookups, Runtime, slow_lookup};

@@ -56,7 +56,7 @@ every user on the host can read command lines.
 
 Exit codes: 0 done · 1 `doctor` warns, `verify`, `demo` or `bench --verify` found a fault · 2 `doctor` found a \
 danger, `verify` is inconclusive · 64 bad usage · 69 store unreachable · 70 lease lost · 75 not granted in time · \
-77 permission refused; `run` otherwise exits as its command does (128+N if signal N terminated it, 126 or \
+76 deadlock · 77 permission refused; `run` otherwise exits as its command does (128+N if signal N terminated it, 126 or \
 127 if it cannot be started).";
 
 /// The commands.

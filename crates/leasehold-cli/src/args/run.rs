@@ -153,7 +153,7 @@ leasehold_run_{wait,hold,timestamp}_seconds, leasehold_run_exit_code.
 Exit codes:
   as the command does; 128+N if signal N terminated it, or cancelled the wait
   64 bad usage · 69 store unreachable until --wait was over · 70 lease lost, command killed
-  75 not granted within --wait · 77 permission refused · 124 --max-runtime reached
+  75 not granted within --wait · 76 deadlock · 77 permission refused · 124 --max-runtime reached
   126 command cannot be executed · 127 command not found";
 
 /// The action on the command when the lease is lost.

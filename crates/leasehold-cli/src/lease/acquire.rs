@@ -1,9 +1,8 @@
 //! Acquires a lock for a command: connects, waits, reports the holder, and aborts on a signal.
 //!
-//! `run`, `elect` and `acquire` use it. While a wait lasts, it also publishes *notices* in the
-//! store, from which `leasehold serve` finds deadlocks. They tell a *blocked* waiter, which does
-//! nothing else meanwhile, from a *standby* such as a candidate of `elect`, for which a long wait
-//! is normal. An *outer run* is a `leasehold run` whose command started this process.
+//! `run`, `elect` and `acquire` use it. After a long wait, it publishes a *notice* in the store. That
+//! tells monitors a *blocked* waiter, which does nothing else meanwhile, from a *standby* such as a
+//! candidate of `elect`, for which a long wait is normal.
 
 use super::lock::{CapacityWarning, build_lock};
 use super::nested;
@@ -18,13 +17,14 @@ use crate::output::stderr::print_message;
 use crate::output::view;
 use crate::store::Store;
 use crate::store::client::{disconnect, timeout_after_pause};
-use crate::store::notices::MAX_NOTICES;
 use crate::store::outages::OutageReporter;
 use crate::store::unreached::UnreachedWarning;
-use leasehold::internal::{FirstPause, Notice, PoolMembers, slow_lookup};
+use leasehold::internal::{
+    Caller, CallerFacts, FirstPause, HoldRef, Notice, PoolMembers, slow_lookup,
+};
 use leasehold::{
-    Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, EventKind, Guard, HoldPolicy,
-    Inspection, Instant, LockEvent, Observer,
+    Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, EventKind, Guard, Inspection,
+    Instant, LockEvent, Observer,
 };
 use std::convert::Infallible;
 use std::error::Error as _;
@@ -38,11 +38,8 @@ use tokio::time::{sleep, timeout};
 const WAIT_MESSAGE_DELAY: Duration = Duration::from_millis(300);
 
 /// How long a wait lasts before it is reported to monitors as blocked. The first delay applies if
-/// the process holds other locks, and so may be deadlocked, and the second if it holds none.
+/// it keeps other locks held, its own or those of an outer run, and the second if it does not.
 const BLOCKED_NOTICE_DELAY: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(60)];
-
-/// How often a waiting nested run checks which outer runs it blocks.
-const NESTING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How far a request to an unresponsive store may exceed `--wait`. Client shutdown adds 200 ms.
 const MAX_OVERRUN: Duration = Duration::from_millis(600);
@@ -95,6 +92,8 @@ pub struct LockClient<'a> {
     observer: Arc<FailureObserver>,
     /// The failed requests that must end the wait, which the library would otherwise retry.
     fatal: UnboundedReceiver<Error>,
+    /// The locks that it has acquired so far.
+    holds: Vec<HoldRef>,
 }
 
 impl<'a> LockClient<'a> {
@@ -119,6 +118,7 @@ impl<'a> LockClient<'a> {
             first_pause: FirstPause::default(),
             observer,
             fatal,
+            holds: Vec::new(),
         }
     }
 
@@ -158,22 +158,42 @@ impl<'a> LockClient<'a> {
         };
         self.deadline = time_left.map_or(Instant::FAR, |left| now() + left + overrun);
 
+        let caller = self.caller();
         let with_timeout = async {
             let limit = self.deadline.since(now());
             let first_pause = self.first_pause.clone();
-            timeout_after_pause(limit, &first_pause, self.connect_and_wait(name))
+            timeout_after_pause(limit, &first_pause, self.connect_and_wait(name, &caller))
                 .await
                 .unwrap_or_else(|| Err(self.timeout_fault(name)))
         };
-        unless_signalled(signals, with_timeout).await
+        let warn = |warning| print_message(format_args!("warning: {warning}"));
+        let guards = unless_signalled(signals, caller.with_warnings(with_timeout, warn)).await?;
+
+        self.holds
+            .extend(guards.iter().map(|guard| guard.hold_ref(true)));
+        Ok(guards)
     }
 
-    async fn connect_and_wait(&mut self, name: &str) -> Result<Vec<Guard>, Fault> {
+    fn caller(&self) -> Caller {
+        let caller = Caller::command();
+        let latest = self.holds.iter().rev().take(CallerFacts::MAX_HOLDS);
+        caller.describe(CallerFacts {
+            is_certain: !self.request.is_candidate,
+            blocks_main_thread: true,
+            // A command says at once what it waits for.
+            is_standby: true,
+            holds: latest.cloned().collect(),
+        });
+        caller
+    }
+
+    async fn connect_and_wait(&mut self, name: &str, caller: &Caller) -> Result<Vec<Guard>, Fault> {
         let request = self.request;
         // A run may have several locks. The client connects for the first one.
         let is_first = self.client.is_none();
         let client = self.connect(name).await?;
-        let lock = build_lock(&client, name, &request.lock)?.full_ttl(true);
+        let lock = build_lock(&client, name, &request.lock)?;
+        let lock = lock.full_ttl(true).for_caller(caller);
         if let Some(warning) = client.lock_warning(name)
             && request.members.is_none()
         {
@@ -192,7 +212,7 @@ impl<'a> LockClient<'a> {
         }
 
         if let Some(members) = &request.members {
-            return self.wait_for_members(&client, name, members).await;
+            return self.wait_for_members(&client, name, members, caller).await;
         }
 
         if request.skips_cooldown {
@@ -212,9 +232,10 @@ impl<'a> LockClient<'a> {
             }
         };
 
+        let holds_nothing = is_first && nested::outer_locks().is_empty();
         let granted = tokio::select! {
             granted = report_wait(request, self.store, name, &client, acquiring) => granted?,
-            never = post_blocked(&client, BLOCKED_NOTICE_DELAY[usize::from(is_first)]), if !request.is_candidate => match never {},
+            never = post_blocked(&client, BLOCKED_NOTICE_DELAY[usize::from(holds_nothing)]), if !request.is_candidate => match never {},
             Some(error) = self.fatal.recv() => return Err(error.into()),
         };
         if let Some(guard) = granted {
@@ -237,6 +258,7 @@ impl<'a> LockClient<'a> {
         client: &Client,
         name: &str,
         members: &[String],
+        caller: &Caller,
     ) -> Result<Vec<Guard>, Fault> {
         let request = self.request;
         let pool = PoolRequest {
@@ -245,13 +267,14 @@ impl<'a> LockClient<'a> {
             count: request.count,
             options: &request.lock,
             skips_cooldown: request.skips_cooldown,
+            caller,
         };
         let reporting = async {
             sleep(WAIT_MESSAGE_DELAY).await;
             if !request.quiet {
                 pool.print_wait(client).await;
             }
-            post_nesting(client).await
+            pending::<Infallible>().await
         };
 
         tokio::select! {
@@ -457,9 +480,7 @@ async fn report_wait<T>(
                 inspection.unwrap_or_else(|error| Fault::from(error).message)
             ));
         }
-
-        warn_of_deadlock(request, name, client).await;
-        post_nesting(client).await
+        pending::<Infallible>().await
     };
 
     tokio::select! {
@@ -472,31 +493,6 @@ async fn report_wait<T>(
 async fn post_blocked(client: &Client, delay: Duration) -> Infallible {
     sleep(delay).await;
     let _posted = client.publish_notice(Notice::Blocked).await;
-    pending().await
-}
-
-/// Tells monitors which outer runs this wait blocks, so that they can find deadlocks among them.
-async fn post_nesting(client: &Client) -> Infallible {
-    let mut previous_runs = Vec::new();
-    let mut posted = Vec::new();
-    while !nested::outer_locks().is_empty() {
-        let runs = nested::blocked_runs();
-        // Publish only once two checks in a row agree. A script that is between two of its commands
-        // may look for a moment as if it only waited for this process.
-        if runs != previous_runs {
-            // The posted notices are out of date, and they last as long as their guards.
-            posted.clear();
-        } else if posted.is_empty() && !runs.is_empty() {
-            let inside = runs.iter().take(MAX_NOTICES).copied().map(Notice::Inside);
-            for notice in inside.chain([Notice::Blocked]) {
-                posted.extend(client.publish_notice(notice).await.ok().flatten());
-            }
-        }
-
-        previous_runs = runs;
-        sleep(NESTING_INTERVAL).await;
-    }
-
     pending().await
 }
 
@@ -521,34 +517,5 @@ fn wait_reason(request: &LockRequest, store: &Store, lock: &Inspection) -> Strin
         Durability::Server if is_free && has_url_replicas => too_few_replicas.into(),
         Durability::Fsync if is_free => "the server's disk does not have it yet".into(),
         _ => view::holder_text(lock),
-    }
-}
-
-/// Warns of a deadlock if, after one heartbeat interval, an outer run holds the lock. A nested run
-/// normally joins such a lock, but cannot if the two URLs name the same store in different ways.
-async fn warn_of_deadlock(request: &LockRequest, name: &str, client: &Client) {
-    let outer_locks = nested::outer_locks();
-    if outer_locks.is_empty() {
-        return;
-    }
-
-    sleep(
-        HoldPolicy::with_ttl(request.lock.ttl())
-            .heartbeat_interval()
-            .saturating_sub(WAIT_MESSAGE_DELAY),
-    )
-    .await;
-
-    let Ok(inspection) = client.inspect(name).await else {
-        return;
-    };
-    let mut claims = inspection
-        .holders
-        .iter()
-        .filter_map(|holder| Some(holder.claim?.to_string()));
-    if claims.any(|claim| outer_locks.iter().any(|held| held.claim == claim)) {
-        print_message(format_args!(
-            "warning: {name} is held by the `leasehold run` that started this command, so this may wait forever"
-        ));
     }
 }

@@ -181,24 +181,6 @@ pub fn is_below_run_of(claim: ClaimId) -> bool {
         .any(|pid| tree::is_keeper_of(pid, &claim))
 }
 
-/// Returns one claim of each outer run whose command does nothing but wait for this process.
-pub fn blocked_runs() -> Vec<ClaimId> {
-    let waiting = tree::waiting_ancestors();
-    let is_blocked = |held: &&OuterLock| {
-        waiting
-            .iter()
-            .any(|&pid| tree::is_keeper_of(pid, &held.claim))
-    };
-
-    // The claims of one run are adjacent in the list, and have the same client.
-    let mut runs: Vec<&OuterLock> = outer_locks().iter().collect();
-    runs.dedup_by_key(|held| held.claim.parse().ok().map(|claim: ClaimId| claim.client()));
-    runs.into_iter()
-        .filter(is_blocked)
-        .filter_map(|held| held.claim.parse().ok())
-        .collect()
-}
-
 /// Waits until no inner run below `keeper` uses one of `claims`. Cancel safe.
 pub async fn wait_for_inner_runs(keeper: Pid, claims: &[String]) {
     // A walk of the tree can miss a run that is just being re-parented, so two walks in a row must

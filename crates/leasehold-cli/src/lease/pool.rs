@@ -7,7 +7,7 @@ use crate::output::fault::Fault;
 use crate::output::stderr::{print_message, printable};
 use crate::output::view::client_text;
 use futures_util::future::join_all;
-use leasehold::internal::PoolMembers;
+use leasehold::internal::{Caller, PoolMembers};
 use leasehold::{Client, Error, GuardSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +28,8 @@ pub struct PoolRequest<'a> {
     pub options: &'a LockOptions,
     /// True if members in cooldown are taken when too few are free (`--reopen`).
     pub skips_cooldown: bool,
+    /// The command that waits.
+    pub caller: &'a Caller,
 }
 
 impl PoolRequest<'_> {
@@ -42,7 +44,11 @@ impl PoolRequest<'_> {
     ) -> Result<GuardSet, Fault> {
         let pool = client
             .pool_of(Arc::clone(&self.members))?
-            .with(|lock| apply_policy(lock, self.options).full_ttl(true))
+            .with(|lock| {
+                apply_policy(lock, self.options)
+                    .full_ttl(true)
+                    .for_caller(self.caller)
+            })
             .several(self.count)?;
 
         // The other members keep their cooldown.

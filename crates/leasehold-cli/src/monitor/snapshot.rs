@@ -3,7 +3,7 @@
 //! `top` and `serve` poll with this. Each poll starts with a *probe*, a small request that measures
 //! the round trip and detects an outage. The time of the listing then limits how often they poll.
 
-use leasehold::internal::{Notice, StoreSnapshot, Usage};
+use leasehold::internal::{Cycle, Notice, StoreSnapshot, Usage};
 use leasehold::{ClaimInfo, Client, Error, ErrorKind, Inspection};
 use std::pin::pin;
 use std::time::Duration;
@@ -56,6 +56,8 @@ pub struct Snapshot {
     pub locks: Vec<Inspection>,
     /// The notices, each with the claim that published it.
     pub notices: Vec<(Notice, ClaimInfo)>,
+    /// The deadlocks that clients have posted.
+    pub cycles: Vec<Cycle>,
     /// Changes when the store may have lost its data.
     pub generation: Option<String>,
     /// The clients' counts of their holds, if the store has them.
@@ -127,6 +129,7 @@ pub async fn poll_store(
             let StoreSnapshot {
                 locks,
                 notices,
+                cycles,
                 generation,
                 usage,
                 ..
@@ -137,6 +140,7 @@ pub async fn poll_store(
                 round_trip,
                 locks,
                 notices,
+                cycles,
                 generation,
                 usage,
             });

@@ -24,6 +24,8 @@ pub const UNAVAILABLE: Code = Code::new(69);
 pub const LOST: Code = Code::new(70);
 /// The lock was not granted in time (`EX_TEMPFAIL`).
 pub const BUSY: Code = Code::new(75);
+/// The wait could never end, since its lock's holder waits for this process.
+pub const DEADLOCK: Code = Code::new(76);
 /// The store denies permission (`EX_NOPERM`).
 pub const PERMISSION: Code = Code::new(77);
 /// The command ran for longer than `--max-runtime`; the code of `timeout`.
@@ -120,6 +122,7 @@ impl Code {
     /// Returns the exit code for an error of the library. It tells the caller how to react.
     pub fn from_error(kind: ErrorKind) -> Code {
         match kind {
+            ErrorKind::Deadlock => DEADLOCK,
             ErrorKind::Lost => LOST,
             ErrorKind::Permission => PERMISSION,
             ErrorKind::Unavailable => UNAVAILABLE,

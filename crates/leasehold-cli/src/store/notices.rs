@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 /// The maximum number of notices for one event. Each costs as much as an acquire and a release.
-pub const MAX_NOTICES: usize = 32;
+const MAX_NOTICES: usize = 32;
 
 /// How long posting may delay the exit of this process.
 const POST_TIMEOUT: Duration = Duration::from_secs(2);

@@ -503,6 +503,7 @@ impl Record {
         Blocker {
             by: next.map(|hold| hold.claim),
             lease_left: next.map(|hold| hold.end().since(now)),
+            has_permits: next.is_some() && self.capacity > 1,
         }
     }
 }

@@ -113,10 +113,7 @@ fn pushed(token: u64, claim: u64, no: u32) -> Grant {
 
 /// The holder that blocks a waiter, for `left` more milliseconds.
 fn behind(claim: u64, left: u64) -> Blocker {
-    Blocker {
-        by: Some(id(claim)),
-        lease_left: Some(ms(left)),
-    }
+    Blocker::mutex(Some(id(claim)), Some(ms(left)))
 }
 
 #[test]

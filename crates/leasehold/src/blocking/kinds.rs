@@ -70,9 +70,7 @@ impl LockSet {
                 inner: scope.guards(),
             })
         };
-        #[cfg(feature = "tracing")]
-        let work = || scope.span().in_scope(work);
-        let result = work();
+        let result = scope.run_blocking(work);
 
         block_on(scope.exit(result))
     }

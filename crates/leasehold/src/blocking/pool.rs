@@ -45,9 +45,7 @@ impl LockPool {
         let scope = block_on(self.inner.enter(timeout.into()))?;
 
         let work = || work(Guard::from_async(scope.first_guard()));
-        #[cfg(feature = "tracing")]
-        let work = || scope.span().in_scope(work);
-        let result = work();
+        let result = scope.run_blocking(work);
 
         block_on(scope.exit(result))
     }
@@ -101,9 +99,7 @@ impl MemberSet {
                 inner: scope.guards(),
             })
         };
-        #[cfg(feature = "tracing")]
-        let work = || scope.span().in_scope(work);
-        let result = work();
+        let result = scope.run_blocking(work);
 
         block_on(scope.exit(result))
     }

@@ -229,7 +229,6 @@ impl ClientBuilder {
         let runtime = Runtime::with_lookups("leasehold-driver", lookups).map_err(os_error)?;
 
         let router = EventRouter::default();
-        let client_label = self.label.clone();
         let mut client_info = ClientInfo::this_process(self.label);
         client_info.program = self.program.unwrap_or(client_info.program);
         client_info.pid = self.pid.unwrap_or(client_info.pid);
@@ -237,7 +236,7 @@ impl ClientBuilder {
         let context = Context {
             runtime: runtime.clone(),
             client: Runtime::unique_id(),
-            client_info,
+            client_info: client_info.clone(),
             events: router.event_sender().with_read_only(self.read_only),
             labels: router.labels.clone(),
             first_pause: self.first_pause,
@@ -255,7 +254,7 @@ impl ClientBuilder {
                 engine,
                 runtime,
                 client_id,
-                client_label,
+                client_info,
                 timing,
                 observers,
             },

@@ -6,13 +6,13 @@
 
 use super::observers::ReportState;
 use super::queue::LockQueue;
-use super::{Driver, callbacks};
+use super::{Driver, PoolRole, callbacks};
 use crate::error::Error;
 use crate::observers::observer::EventKind;
 use crate::outcome::Failure;
 use crate::runtime::Unpoisoned;
 use leasehold_core::{
-    ClaimId, Event, Failed, Instant, LossReason, PermitRequest, ReleaseReply, Released,
+    ClaimId, Event, Failed, Instant, LossReason, PermitRequest, ReleaseReply, Released, Renewal,
     ResourceName, Token,
 };
 use std::pin::pin;
@@ -111,6 +111,32 @@ impl ActiveHold {
 
     pub(crate) fn member(&self) -> Option<&str> {
         self.queue.spec.member()
+    }
+
+    /// Returns the checksum of the pool through which it was acquired.
+    pub(crate) fn pool_checksum(&self) -> Option<u64> {
+        match self.queue.spec.pool_role {
+            Some(PoolRole::Member(_, checksum)) => Some(checksum),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn label(&self) -> Option<&str> {
+        self.queue.spec.label.as_deref()
+    }
+
+    pub(crate) fn granted_at(&self) -> Instant {
+        self.lock().granted_at
+    }
+
+    /// True if its lease expires after some time, even if its holder goes on.
+    pub(crate) fn is_limited(&self) -> bool {
+        let policy = &self.queue.spec.policy;
+        policy.max_hold.is_some() || policy.renew != Renewal::Auto
+    }
+
+    pub(crate) fn is_held_at(&self, now: Instant) -> bool {
+        self.deadline() > Some(now) && self.lock().ended_at.is_none()
     }
 
     /// True for a *resumed* hold, which another client has acquired. The driver only renews such a

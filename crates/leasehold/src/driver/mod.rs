@@ -16,6 +16,7 @@ mod hold;
 mod next_in_line;
 mod observers;
 mod overload;
+mod position;
 mod queue;
 mod renew;
 mod reports;
@@ -31,12 +32,13 @@ mod watch;
 pub(crate) use acquire::{LockSpec, PoolRole, PreparedLock, WaitLimit};
 pub(crate) use hold::{ActiveHold, HoldState, reply_to_released};
 pub(crate) use observers::Observers;
+pub(crate) use position::QueuePosition;
 pub(crate) use renew::lease_terms;
 pub(crate) use reports::PoolWait;
 pub(crate) use resume::ResumedHold;
 
 use crate::engine::labels::Labels;
-use crate::engine::{Engine, Event, EventSender, Monitoring, PendingReplies};
+use crate::engine::{ClientInfo, Engine, Event, EventSender, Monitoring, PendingReplies};
 use crate::error::Error;
 use crate::observers::observer::{EventKind, LockEvent};
 use crate::runtime::{Runtime, Unpoisoned};
@@ -71,7 +73,7 @@ pub(crate) struct Driver {
     engine: Arc<dyn Engine>,
     runtime: Runtime,
     client_id: u64,
-    client_label: Option<String>,
+    client_info: ClientInfo,
     timing: Timing,
     observers: Observers,
     /// The labels of single claims, which the engine adds to the client info that it stores.
@@ -107,7 +109,7 @@ pub(crate) struct DriverParts {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) runtime: Runtime,
     pub(crate) client_id: u64,
-    pub(crate) client_label: Option<String>,
+    pub(crate) client_info: ClientInfo,
     pub(crate) timing: Timing,
     pub(crate) observers: Observers,
 }
@@ -147,7 +149,7 @@ impl Driver {
             engine: parts.engine,
             runtime: parts.runtime,
             client_id: parts.client_id,
-            client_label: parts.client_label,
+            client_info: parts.client_info,
             timing: parts.timing,
             observers: parts.observers,
             labels: router.labels.clone(),
@@ -237,6 +239,12 @@ impl Driver {
     /// True if this client has a guard or a waiter for this claim.
     pub(crate) fn has_claim(&self, claim: ClaimId) -> bool {
         self.live_claims.locked().contains_key(&claim)
+    }
+
+    /// Returns the hold of the task that now uses one of this client's claims.
+    pub(crate) fn hold_of(&self, claim: ClaimId) -> Option<Arc<ActiveHold>> {
+        let holds = self.queue_of(claim)?.holds();
+        holds.into_iter().find(|hold| hold.claim == claim)
     }
 
     fn queue_of(&self, claim: ClaimId) -> Option<Arc<LockQueue>> {
@@ -362,8 +370,12 @@ impl Driver {
         reply.await.unwrap_or_else(|| Err(shutdown_error()))
     }
 
-    pub(crate) fn client_label(&self) -> Option<&str> {
-        self.client_label.as_deref()
+    pub(crate) fn client_id(&self) -> u64 {
+        self.client_id
+    }
+
+    pub(crate) fn client_info(&self) -> &ClientInfo {
+        &self.client_info
     }
 
     /// Rejects all new claims, and returns the queues of the existing ones.

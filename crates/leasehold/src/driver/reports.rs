@@ -51,12 +51,13 @@ impl QueueStep<'_> {
             return;
         }
 
-        // A pool's queue is hidden. But an outage must show, so its failed requests are the pool's.
+        // Notices and a pool's queue are hidden. But an outage must show, so the queue's failed
+        // requests are the pool's.
         let (resource, kind) = match (&self.queue.spec.pool_role, kind) {
             (Some(PoolRole::Queue(pool)), EventKind::RequestFailed(error)) => {
                 (pool, EventKind::RequestFailed(error.with_resource(pool)))
             }
-            (Some(PoolRole::Queue(_)), _) => return,
+            _ if self.queue.spec.resource.is_notice() => return,
             (_, kind) => (&self.queue.spec.resource, kind),
         };
 

@@ -91,7 +91,11 @@ impl Labels {
             .map(|(_, claim)| claim.serial())
             .collect();
 
-        let labels = all.by_resource.values().flatten();
+        // The notices about waits have their labels in their own records, and would crowd these out.
+        let locks = all.by_resource.iter();
+        let labels = locks
+            .filter(|(name, _)| !name.starts_with(ResourceName::WAIT_NOTICE))
+            .flat_map(|(_, labels)| labels);
         let open = labels.filter(|(serial, _)| !detached.contains(serial));
         let newest = all.detached.iter().rev().filter_map(|(resource, claim)| {
             let labels = all.by_resource.get(resource.as_str())?;

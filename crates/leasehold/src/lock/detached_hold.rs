@@ -10,7 +10,7 @@ use crate::driver::{
 use crate::engine::{ClaimInfo, ClaimState, Inspection, Operation, Request};
 use crate::error::Error;
 use crate::lock::guard::Guard;
-use crate::lock::session::ClientSession;
+use crate::lock::session::{AcquireRequest, ClientSession};
 use crate::outcome::Released;
 use leasehold_core::{
     ClaimId, HoldPolicy, Instant, PermitRequest, ReleaseMode, RenewReply, ResourceName, Token,
@@ -81,9 +81,11 @@ impl DetachedHold {
             return Ok(None);
         };
 
-        let mut spec = self
-            .session
-            .default_spec(self.resource.clone(), PermitRequest::MUTEX);
+        let mut spec = LockSpec::new(
+            self.session.driver(),
+            self.resource.clone(),
+            PermitRequest::MUTEX,
+        );
         spec.policy.ttl = ttl;
         self.make_guard(spec, resumed).await
     }
@@ -103,9 +105,15 @@ impl DetachedHold {
         // was just renewed.
         spec.resumed = Some(resumed);
         spec.policy.longest_renewal_interval = MAX_RENEWAL_INTERVAL;
+        let request = AcquireRequest {
+            owner: None,
+            caller: None,
+            limit: WaitLimit::Once,
+            set: None,
+        };
         let hold = self
             .session
-            .acquire(&PreparedLock::new(spec), None, WaitLimit::Once, None)
+            .acquire(&PreparedLock::new(spec), request)
             .await?;
         Ok(hold.map(Guard::from_hold))
     }

@@ -4,6 +4,7 @@ use crate::driver::{ActiveHold, HoldState};
 use crate::error::Error;
 use crate::fence::{Dialect, Fence, FenceError};
 use crate::lock::session::SharedHold;
+use crate::lock::waits::HoldRef;
 use crate::outcome::{GuardState, LossReason, Released};
 use crate::runtime::StdInstant;
 use futures_util::future::{Either, select};
@@ -401,6 +402,13 @@ impl Guard {
     }
 
     /// Returns the state of the hold, which does not keep the lock held.
+    /// Returns this hold for a waiting [`Caller`](crate::internal::Caller). `is_certain` is true if
+    /// it cannot be released before that wait ends.
+    #[doc(hidden)]
+    pub fn hold_ref(&self, is_certain: bool) -> HoldRef {
+        HoldRef::new(self.active_hold(), is_certain)
+    }
+
     pub(crate) fn active_hold(&self) -> Arc<ActiveHold> {
         Arc::clone(&self.hold.active)
     }

@@ -5,8 +5,7 @@ pub(crate) mod guard;
 pub(crate) mod kinds;
 pub(crate) mod notice;
 mod probe_budget;
-#[cfg(feature = "tracing")]
-mod self_wait;
 pub(crate) mod session;
 #[cfg(feature = "tracing")]
 mod spans;
+pub(crate) mod waits;

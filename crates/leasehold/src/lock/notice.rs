@@ -2,9 +2,10 @@
 //!
 //! A notice is an ordinary lock with a reserved name, so it needs no format of its own and expires
 //! by itself. The name encodes the fact. A *monitor* is `leasehold top` or the dashboard, which
-//! uses notices to tell how a hold ended, and to find deadlocks.
+//! uses notices to tell how a hold ended, and to show the deadlocks that `waits` finds.
 
 use super::kinds::pool_queue::list_as_pool;
+use super::waits::Cycle;
 use crate::engine::{ClaimInfo, Inspection, Usage};
 use leasehold_core::{ClaimId, ResourceName};
 
@@ -27,11 +28,10 @@ pub enum Notice {
     Terminated(ClaimId),
     /// The holder lost this hold, or released it because its lease was about to expire.
     Lost(ClaimId),
-    /// The publisher is nested in the command of the `leasehold run` that has this claim. That run
-    /// keeps its locks until the publisher is done.
+    /// The publisher is nested in the command of the `leasehold run` that has this claim. Stores
+    /// can have this notice, but no client publishes it.
     Inside(ClaimId),
-    /// The publisher does nothing else while it waits for a lock, and so releases none. Unlike a
-    /// waiter that is only a standby, it can be a part of a deadlock.
+    /// The publisher does nothing else while it waits for a lock, unlike a standby.
     Blocked,
 }
 
@@ -43,6 +43,8 @@ pub struct StoreSnapshot {
     pub locks: Vec<Inspection>,
     /// The current notices, each with the claim that published it.
     pub notices: Vec<(Notice, ClaimInfo)>,
+    /// The likely deadlocks, and those that have recently ended with a victim.
+    pub cycles: Vec<Cycle>,
     /// Changes when the store may have lost its data; `None` if the store cannot detect that.
     pub generation: Option<String>,
     /// The clients' counts of their holds; `None` on stores other than Redis, and with Redlock.
@@ -91,9 +93,10 @@ impl Notice {
 impl StoreSnapshot {
     /// Separates the notices of a store from its locks, and gives the waiters of pools their names.
     pub(crate) fn from_locks(mut locks: Vec<Inspection>) -> StoreSnapshot {
-        let is_hidden = |lock: &mut Inspection| lock.resource.as_str().starts_with(PREFIX);
+        let is_hidden = |lock: &mut Inspection| lock.resource.is_notice();
         let hidden: Vec<Inspection> = locks.extract_if(.., is_hidden).collect();
 
+        let cycles = hidden.iter().filter_map(Cycle::from_notice).collect();
         let mut notices = Vec::new();
         for mut lock in hidden {
             match Notice::parse(&lock.resource.as_str()[PREFIX.len()..]) {
@@ -105,6 +108,7 @@ impl StoreSnapshot {
         StoreSnapshot {
             locks,
             notices,
+            cycles,
             ..StoreSnapshot::default()
         }
     }

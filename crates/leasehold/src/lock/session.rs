@@ -4,17 +4,20 @@
 //! the policy, handles re-entrancy, and wraps the driver's `ActiveHold` in a `SharedHold`, which
 //! releases the lock when the last clone of the guard is gone.
 
-use crate::driver::{ActiveHold, Driver, LockSpec, PreparedLock, WaitLimit};
+use crate::driver::{ActiveHold, Driver, LockSpec, PreparedLock, QueuePosition, WaitLimit};
 use crate::error::Error;
 use crate::lock::detached_hold::DetachedHold;
+use crate::lock::guard::Guard;
 use crate::lock::probe_budget::ProbeBudget;
 #[cfg(feature = "tracing")]
 use crate::lock::spans::{AcquireSpan, record_hold_outcome};
+use crate::lock::waits::{Caller, Demand, WaitStart, Waits};
 use crate::outcome::{GuardState, Released};
-use crate::runtime::{Runtime, ThreadKey, Unpoisoned};
+use crate::runtime::{Runtime, TaskKey, ThreadKey, Unpoisoned};
 use crate::weak_map::WeakMap;
 use leasehold_core::{Durability, HoldPolicy, Instant, PermitRequest, ResourceName};
 use std::fmt;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -33,8 +36,7 @@ pub(crate) struct ClientSession {
     pub(super) probe_budget: ProbeBudget,
     /// Set for the first hold whose guard and end token have both outlived `using`.
     pub(crate) escaped_guard_warning: OnceLock<String>,
-    #[cfg(feature = "tracing")]
-    pub(crate) held_by_task: crate::lock::self_wait::HeldByTask,
+    pub(super) waits: Waits,
     #[cfg(feature = "tracing")]
     warned_about_cooldown: std::sync::Once,
 }
@@ -73,16 +75,32 @@ impl Owner {
     }
 }
 
+/// Who acquires a lock, and how long it waits.
+#[derive(Clone, Copy)]
+pub(crate) struct AcquireRequest<'a> {
+    pub(crate) owner: Option<Owner>,
+    pub(crate) caller: Option<&'a Caller>,
+    pub(crate) limit: WaitLimit,
+    pub(crate) set: Option<SetProgress<'a>>,
+}
+
+/// How far the acquire of a set or a pool has come when it takes a further lock.
+#[derive(Clone, Copy)]
+pub(crate) struct SetProgress<'a> {
+    pub(crate) began_at: Instant,
+    /// The locks that it keeps while it waits.
+    pub(crate) taken: &'a [Guard],
+}
+
 impl ClientSession {
     pub(crate) fn new(driver: Arc<Driver>, read_only: bool) -> Arc<ClientSession> {
         Arc::new(ClientSession {
+            waits: Waits::new(&driver),
             driver,
             read_only,
             holds_by_owner: Mutex::default(),
             probe_budget: ProbeBudget::new(),
             escaped_guard_warning: OnceLock::new(),
-            #[cfg(feature = "tracing")]
-            held_by_task: Default::default(),
             #[cfg(feature = "tracing")]
             warned_about_cooldown: std::sync::Once::new(),
         })
@@ -90,23 +108,6 @@ impl ClientSession {
 
     pub(crate) fn driver(&self) -> &Arc<Driver> {
         &self.driver
-    }
-
-    pub(crate) fn default_spec(&self, resource: ResourceName, permits: PermitRequest) -> LockSpec {
-        let mut policy = HoldPolicy::default();
-        policy.max_heartbeat_interval = self.driver.engine().capabilities().max_heartbeat_interval;
-
-        LockSpec {
-            resource,
-            permits,
-            policy,
-            full_ttl: false,
-            use_local_queue: true,
-            label: None,
-            resumed: None,
-            pool_role: None,
-            is_probably_busy: false,
-        }
     }
 
     pub(crate) fn check_writable(&self) -> Result<(), Error> {
@@ -138,14 +139,13 @@ impl ClientSession {
         }
     }
 
-    /// Acquires `lock`, or returns the hold that `owner` already has.
+    /// Acquires `lock`, or returns the hold that the request's owner already has.
     pub(crate) async fn acquire(
         self: &Arc<ClientSession>,
         lock: &PreparedLock,
-        owner: Option<Owner>,
-        limit: WaitLimit,
-        set_began_at: Option<Instant>,
+        request: AcquireRequest<'_>,
     ) -> Result<Option<Arc<SharedHold>>, Error> {
+        let AcquireRequest { owner, caller, .. } = request;
         lock.check_policy(|policy| self.check_policy(policy))?;
 
         // Re-entrancy is local: the store sees one hold, however often its owner acquires it.
@@ -165,27 +165,22 @@ impl ClientSession {
         #[cfg(feature = "tracing")]
         let span = lock.pool_role.is_none().then(start_span).flatten();
 
-        let acquire = self.driver.acquire(lock, limit, set_began_at);
-        #[cfg(feature = "tracing")]
-        let acquire = self.held_by_task.warn_on_self_wait(
-            &lock.resource,
-            lock.policy.heartbeat_interval(),
-            self.driver.runtime(),
-            acquire,
-        );
-        let granted = acquire.await;
+        let granted = self.wait_for_grant(lock, &request).await;
         #[cfg(feature = "tracing")]
         let span = match granted {
             Ok(Some(_)) => span.or_else(start_span),
             _ => span,
         };
         #[cfg(feature = "tracing")]
-        let span = span.and_then(|span| span.finish(lock, limit, &granted));
+        let span = span.and_then(|span| span.finish(lock, request.limit, &granted));
 
         let hold = granted?.map(|active| {
+            let task = match caller {
+                Some(_) => None,
+                None => self.waits.task_holds.add(&active),
+            };
             Arc::new(SharedHold {
-                #[cfg(feature = "tracing")]
-                task: self.held_by_task.add(&active),
+                task,
                 #[cfg(feature = "tracing")]
                 span,
                 session: Arc::clone(self),
@@ -199,6 +194,46 @@ impl ClientSession {
             self.register_owner(owner, hold);
         }
         Ok(hold)
+    }
+
+    async fn wait_for_grant(
+        &self,
+        lock: &PreparedLock,
+        request: &AcquireRequest<'_>,
+    ) -> Result<Option<Arc<ActiveHold>>, Error> {
+        let AcquireRequest {
+            caller, limit, set, ..
+        } = *request;
+        let position = Waits::is_watched(caller, limit).then(Arc::<QueuePosition>::default);
+        let demand = || Demand::Lock {
+            name: lock.resource.clone(),
+            want: lock.permits,
+            position: position.clone().unwrap_or_default(),
+        };
+
+        // If a probe fails, its set or its pool goes on to wait.
+        if !matches!(limit, WaitLimit::Probe(_)) {
+            caller.inspect(|caller| caller.set_waits_for(&lock.resource));
+            if Waits::is_under_run(caller, std::slice::from_ref(&lock.resource)) {
+                Box::pin(self.waits.check_own_run(caller, demand())).await?;
+            }
+        }
+
+        let describe = || {
+            let taken = set.map_or(&[][..], |set| set.taken).iter();
+            (demand(), taken.map(|guard| guard.hold_ref(true)).collect())
+        };
+        let start = WaitStart {
+            caller,
+            limit,
+            describe,
+        };
+        let began_at = set.map(|set| set.began_at);
+        let acquire = pin!(
+            self.driver
+                .acquire(lock, limit, began_at, position.as_deref())
+        );
+        self.waits.watch(start, acquire).await
     }
 
     /// Rejects an out-of-range policy, and one whose grants could expire on the local clock before
@@ -329,9 +364,8 @@ pub(crate) struct SharedHold {
     pub(super) end_token: OnceLock<CancellationToken>,
     /// Prevents a second release on drop.
     release_started: bool,
-    /// The task that acquired it.
-    #[cfg(feature = "tracing")]
-    task: crate::runtime::TaskKey,
+    /// The task that acquired it, if that is recorded.
+    task: Option<TaskKey>,
     #[cfg(feature = "tracing")]
     span: Option<tracing::Span>,
 }
@@ -416,8 +450,9 @@ impl SharedHold {
 
 impl Drop for SharedHold {
     fn drop(&mut self) {
-        #[cfg(feature = "tracing")]
-        self.session.held_by_task.remove(self.task, &self.active);
+        if let Some(task) = self.task {
+            self.session.waits.task_holds.remove(task, &self.active);
+        }
 
         if !self.release_started {
             self.driver().start_release(&self.active, true);

@@ -21,6 +21,7 @@ pub(crate) fn error_label(category: ErrorKind) -> &'static str {
         ErrorKind::Unavailable => "unavailable",
         ErrorKind::Unsupported => "unsupported",
         ErrorKind::Busy => "busy",
+        ErrorKind::Deadlock => "deadlock",
     }
 }
 

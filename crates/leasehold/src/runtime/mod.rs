@@ -14,6 +14,7 @@ pub(crate) mod disk;
 #[cfg(feature = "_simulation")]
 pub(crate) mod hooks;
 pub(crate) mod lookup;
+pub(crate) mod processes;
 #[cfg_attr(unix, path = "unix/mod.rs")]
 #[cfg_attr(windows, path = "windows/mod.rs")]
 pub(crate) mod system;
@@ -61,7 +62,6 @@ type BoxedTask = BoxFuture<'static, ()>;
 pub type ThreadKey = ThreadId;
 
 /// Identifies a task. Code outside of a task, such as `main`, is identified by its thread.
-#[cfg(feature = "tracing")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum TaskKey {
     Task(tokio::task::Id),
@@ -172,10 +172,24 @@ impl Runtime {
         thread::current().id()
     }
 
-    #[cfg(feature = "tracing")]
-    pub(crate) fn current_task() -> TaskKey {
-        tokio::task::try_id()
-            .map_or_else(|| TaskKey::Thread(Runtime::current_thread()), TaskKey::Task)
+    /// `None` in a simulation, whose tasks all share one thread.
+    pub(crate) fn current_task() -> Option<TaskKey> {
+        #[cfg(feature = "_simulation")]
+        if hooks::current().is_some() {
+            return None;
+        }
+
+        let task = tokio::task::try_id().map(TaskKey::Task);
+        task.or_else(|| Some(TaskKey::Thread(Runtime::current_thread())))
+    }
+
+    /// True inside a call of the blocking API.
+    pub(crate) fn is_blocking() -> bool {
+        IN_BLOCK_ON.get()
+    }
+
+    pub(crate) fn is_main_thread() -> bool {
+        thread::current().name() == Some("main")
     }
 
     /// Returns the id of the calling thread's tokio runtime, if any.

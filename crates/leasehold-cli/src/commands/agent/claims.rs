@@ -1,18 +1,21 @@
-//! The holds, waits and watches of one connection, with the holds indexed by their `max_hold_ms`.
+//! The holds, waits and watches of one connection.
 //!
 //! Here a *claim* is any of these three, not only a request in the store. The *session*, which
-//! serves the connection, finds each by the id of the request that started it. The second index
-//! lets it find the next hold that reaches its limit `max_hold_ms` without a scan.
+//! serves the connection, finds each by the id of the request that started it. Two more indexes
+//! find a hold by its lock, and the next one that reaches its limit `max_hold_ms`, without a scan.
 
 use super::hold::{AgentHold, HoldLoss};
-use leasehold::Instant;
+use leasehold::internal::Caller;
+use leasehold::{Instant, ResourceName};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::{Rc, Weak};
 use tokio::task::AbortHandle;
 
 /// The state of a long-running request.
 pub enum SessionClaim {
     /// An `acquire` or `resume` in progress.
-    Waiting(AbortHandle),
+    Waiting(AbortHandle, Caller),
     /// An `acquire` or `resume` that was granted.
     Holding(Box<AgentHold>),
     /// A `watch`.
@@ -25,6 +28,28 @@ pub struct SessionClaims {
     by_id: BTreeMap<u64, SessionClaim>,
     /// The holds that have a `max_hold_ms`, by [`AgentHold::max_hold_deadline`].
     by_deadline: BTreeSet<(Instant, u64)>,
+    /// The holds, by the name and the token of each of their locks.
+    by_lock: BTreeMap<(ResourceName, u64), u64>,
+}
+
+/// The claims of all connections that one process has for one store.
+#[derive(Default)]
+pub struct ProcessClaims(RefCell<Vec<Weak<RefCell<SessionClaims>>>>);
+
+impl ProcessClaims {
+    /// Returns the claims of a new connection.
+    pub fn add_session(&self) -> Rc<RefCell<SessionClaims>> {
+        let claims = Rc::default();
+        let mut sessions = self.0.borrow_mut();
+        sessions.retain(|session| session.strong_count() > 0);
+        sessions.push(Rc::downgrade(&claims));
+        claims
+    }
+
+    /// Returns the claims of each open connection.
+    pub fn sessions(&self) -> Vec<Rc<RefCell<SessionClaims>>> {
+        self.0.borrow().iter().filter_map(Weak::upgrade).collect()
+    }
 }
 
 impl SessionClaims {
@@ -40,13 +65,39 @@ impl SessionClaims {
 
     /// True if `id` is a wait.
     pub fn is_waiting(&self, id: u64) -> bool {
-        matches!(self.by_id.get(&id), Some(SessionClaim::Waiting(_)))
+        matches!(self.by_id.get(&id), Some(SessionClaim::Waiting(..)))
+    }
+
+    /// Returns the caller of the wait `id`.
+    pub fn caller(&self, id: u64) -> Option<&Caller> {
+        match self.by_id.get(&id)? {
+            SessionClaim::Waiting(_, caller) => Some(caller),
+            _ => None,
+        }
+    }
+
+    /// True if a hold has this lock.
+    pub fn holds(&self, name: &ResourceName) -> bool {
+        let mut from_name = self.by_lock.range((name.clone(), 0)..);
+        from_name
+            .next()
+            .is_some_and(|((found, _), _)| found == name)
+    }
+
+    /// Returns the hold that has this lock with this token.
+    pub fn find_hold(&self, name: &ResourceName, token: u64) -> Option<&AgentHold> {
+        let id = self.by_lock.get(&(name.clone(), token))?;
+        match self.by_id.get(id)? {
+            SessionClaim::Holding(hold) => Some(hold),
+            _ => None,
+        }
     }
 
     /// Adds a claim, or replaces a wait with its hold.
     pub fn insert(&mut self, id: u64, claim: SessionClaim) {
         if let SessionClaim::Holding(hold) = &claim {
             self.by_deadline.extend(deadline_key(id, hold));
+            self.by_lock.extend(lock_keys(hold).map(|key| (key, id)));
         }
         self.by_id.insert(id, claim);
     }
@@ -54,10 +105,13 @@ impl SessionClaims {
     /// Removes a claim of any kind.
     pub fn remove(&mut self, id: u64) -> Option<SessionClaim> {
         let claim = self.by_id.remove(&id)?;
-        if let SessionClaim::Holding(hold) = &claim
-            && let Some(deadline) = deadline_key(id, hold)
-        {
-            self.by_deadline.remove(&deadline);
+        if let SessionClaim::Holding(hold) = &claim {
+            if let Some(deadline) = deadline_key(id, hold) {
+                self.by_deadline.remove(&deadline);
+            }
+            for key in lock_keys(hold) {
+                self.by_lock.remove(&key);
+            }
         }
         Some(claim)
     }
@@ -122,4 +176,9 @@ impl SessionClaims {
 
 fn deadline_key(id: u64, hold: &AgentHold) -> Option<(Instant, u64)> {
     (hold.max_hold_deadline() < Instant::FAR).then(|| (hold.max_hold_deadline(), id))
+}
+
+fn lock_keys(hold: &AgentHold) -> impl Iterator<Item = (ResourceName, u64)> {
+    let guards = hold.guards().iter();
+    guards.map(|guard| (guard.resource().clone(), guard.token().as_u64()))
 }

@@ -3,6 +3,7 @@
 //! A *session* is one connection to the agent. It checks out the `StoreLink` of its process at
 //! `hello`, and checks it in when it closes. Sessions with the same `ClientKey` share one link.
 
+use super::claims::ProcessClaims;
 use super::link::{ClientKey, StoreLink};
 use super::requests::HelloRequest;
 use crate::args::options::StoreOptions;
@@ -12,7 +13,7 @@ use leasehold::Error;
 use leasehold::url::Url;
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -32,6 +33,8 @@ pub struct ClientPool {
     /// True if an operator has started this agent, who may want the default file.
     is_shared: bool,
     clients: RefCell<HashMap<ClientKey, PooledClient>>,
+    /// By store and process id. A process with several labels has several clients.
+    claims: RefCell<HashMap<(Store, Option<u32>), Weak<ProcessClaims>>>,
 }
 
 impl ClientPool {
@@ -41,6 +44,7 @@ impl ClientPool {
             defaults,
             is_shared,
             clients: RefCell::default(),
+            claims: RefCell::default(),
         }
     }
 
@@ -116,6 +120,17 @@ impl ClientPool {
         let pooled = clients.entry(key).or_insert_with_key(new_entry);
         pooled.sessions += 1;
         Rc::clone(&pooled.link)
+    }
+
+    /// Returns the claims that the process with this key has in its store.
+    pub fn process_claims(&self, key: &ClientKey) -> Rc<ProcessClaims> {
+        let mut by_process = self.claims.borrow_mut();
+        by_process.retain(|_, claims| claims.strong_count() > 0);
+
+        let entry = by_process.entry((key.store.clone(), key.pid)).or_default();
+        let claims = entry.upgrade().unwrap_or_default();
+        *entry = Rc::downgrade(&claims);
+        claims
     }
 
     /// Ends one session. The client is disconnected if it is unused after [`IDLE_TIMEOUT`].

@@ -19,7 +19,7 @@ use crate::output::stderr::print_message;
 use crate::output::view::millis;
 use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
-use leasehold::internal::Notice;
+use leasehold::internal::{HoldRef, Notice};
 use leasehold::{
     Client, DetachedHold, Error, Guard, GuardSet, HoldPolicy, Instant, LossReason, Released,
 };
@@ -28,6 +28,9 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 const DETACH_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A client cannot remove a `max_hold_ms`, so it sets one beyond this instead.
+const EFFECTIVE_MAX_HOLD_LIMIT: Duration = Duration::from_hours(365 * 24);
 
 /// The lock or the set of locks that one `acquire` was granted.
 pub struct AgentHold {
@@ -154,6 +157,14 @@ impl AgentHold {
     /// Returns the guards, sorted by lock name.
     pub fn guards(&self) -> &[Guard] {
         self.guards.guards()
+    }
+
+    /// Returns its locks for a wait of its client. See [`Guard::hold_ref`].
+    pub fn hold_refs(&self, is_certain: bool) -> impl Iterator<Item = HoldRef> {
+        let has_max_hold = self.max_hold_end.since(now()) < EFFECTIVE_MAX_HOLD_LIMIT;
+        let is_limited = has_max_hold || self.request.silence_ms.is_some();
+        let guards = self.guards().iter();
+        guards.map(move |guard| guard.hold_ref(is_certain).limited(is_limited))
     }
 
     /// Returns when the locks were granted.

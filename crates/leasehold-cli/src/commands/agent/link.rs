@@ -3,6 +3,7 @@
 //! An agent must also serve clients while their store is down. So a `StoreLink` starts without a
 //! connection, and the first request that needs the store makes an attempt, which all others share.
 
+use super::busy::HolderLookups;
 use super::capacities::MismatchQueue;
 use super::credentials::SuppliedCredentials;
 use super::requests::AcquireRequest;
@@ -46,6 +47,8 @@ pub struct ConnectedClient {
     pub mismatches: MismatchQueue,
     /// The tickets whose mutex this process is releasing.
     pub exits: Rc<RecentExits>,
+    /// The holders of the locks for which this process is timing out.
+    pub lookups: HolderLookups,
     warned_about_name: Cell<bool>,
     warned_about_tickets: Cell<bool>,
     warned_about_cooldown: Cell<bool>,
@@ -238,6 +241,7 @@ impl StoreLink {
                 client,
                 mismatches,
                 exits: Rc::default(),
+                lookups: HolderLookups::default(),
                 warned_about_name: Cell::new(false),
                 warned_about_tickets: Cell::new(false),
                 warned_about_cooldown: Cell::new(false),

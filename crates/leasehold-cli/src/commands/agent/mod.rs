@@ -8,6 +8,7 @@
 //! an agent outlasts a signal while clients need it. It also leaves its client's process group, or
 //! `kill -9` of that group would leave the locks until their TTL expires.
 
+mod busy;
 mod capacities;
 mod claims;
 mod clients;

@@ -4,7 +4,7 @@ use super::responses::ErrorCode;
 use crate::args::options::{DEFAULT_TTL, LockOptions, Permits, Share};
 use crate::lease::lock::{apply_policy, build_lock};
 use crate::store::Store;
-use leasehold::internal::PoolMembers;
+use leasehold::internal::{Caller, PoolMembers};
 use leasehold::url::Url;
 use leasehold::{Client, Credentials, Error, GuardSet, Lock, LockSet, MemberSet, Renewal};
 use serde::Deserialize;
@@ -30,6 +30,8 @@ pub enum AgentRequest {
     Hello(HelloRequest),
     /// Acquires a lock.
     Acquire(Box<AcquireRequest>),
+    /// Says which holds a wait blocks.
+    Waiting(WaitingRequest),
     /// Returns how long a lock is guaranteed.
     Check(CheckRequest),
     /// Keeps one permit of a lock, so that a writer becomes a reader.
@@ -76,6 +78,8 @@ pub struct HelloRequest {
     pub pid: Option<u32>,
     /// A random id, if the client supplies credentials. Connections with the same id share them.
     pub credentials: Option<String>,
+    /// True if the client takes part in explaining its waits.
+    pub waits: bool,
 }
 
 /// An `acquire` request.
@@ -119,10 +123,38 @@ pub struct AcquireRequest {
     pub local_queue: Option<bool>,
     /// True if the lock stays taken until `max_hold_ms` is over, even if its connection closes.
     pub keep_on_exit: bool,
+    /// Whether the call blocks the client's main thread, once the agent has asked.
+    pub main_thread: Option<bool>,
     /// Copied from the `resume`, if this request was built from its ticket. No `acquire` can set
     /// it.
     #[serde(skip)]
     pub keep_on_failure: bool,
+}
+
+/// A `waiting` request. [`CallerFacts`](leasehold::internal::CallerFacts) explains its flags.
+#[derive(Debug, Deserialize)]
+pub struct WaitingRequest {
+    /// The id of the `acquire`.
+    pub wait: u64,
+    #[serde(default)]
+    pub certain: bool,
+    #[serde(default)]
+    pub main_thread: bool,
+    #[serde(default)]
+    pub standby: bool,
+    /// The caller's holds, which may belong to other connections of its process.
+    #[serde(default)]
+    pub holds: Vec<NamedHold>,
+}
+
+/// A hold, by one of its locks.
+#[derive(Debug, Deserialize)]
+pub struct NamedHold {
+    pub name: String,
+    pub token: String,
+    /// True if it cannot be released before the wait ends.
+    #[serde(default)]
+    pub certain: bool,
 }
 
 /// A `detach` request.
@@ -299,6 +331,7 @@ pub fn parse_id(prefix: &[u8]) -> Option<u64> {
 enum AgentVerb {
     Hello,
     Acquire,
+    Waiting,
     Check,
     Downgrade,
     Release,
@@ -315,10 +348,10 @@ enum AgentVerb {
 
 /// The fields of `acquire`.
 #[rustfmt::skip]
-const ACQUIRE_FIELDS: [&str; 17] = [
+const ACQUIRE_FIELDS: [&str; 18] = [
     "name", "names", "permits", "shared", "ttl_ms", "wait_ms", "max_hold_ms", "min_hold_ms",
     "lock_delay_ms", "silence_ms", "replicas", "fsync", "label", "local_queue", "members",
-    "keep_on_exit", "count",
+    "keep_on_exit", "count", "main_thread",
 ];
 
 impl AgentVerb {
@@ -327,6 +360,7 @@ impl AgentVerb {
         Some(match self {
             AgentVerb::Hello => return None,
             AgentVerb::Acquire => &ACQUIRE_FIELDS,
+            AgentVerb::Waiting => &["wait", "certain", "main_thread", "standby", "holds"],
             AgentVerb::Check => &[
                 "hold",
                 "max_hold_ms",
@@ -350,6 +384,7 @@ impl AgentVerb {
         Ok(match self {
             AgentVerb::Hello => AgentRequest::Hello(serde_json::from_slice(line)?),
             AgentVerb::Acquire => AgentRequest::Acquire(serde_json::from_slice(line)?),
+            AgentVerb::Waiting => AgentRequest::Waiting(serde_json::from_slice(line)?),
             AgentVerb::Check => AgentRequest::Check(serde_json::from_slice(line)?),
             AgentVerb::Downgrade => AgentRequest::Downgrade(serde_json::from_slice(line)?),
             AgentVerb::Release => AgentRequest::Release(serde_json::from_slice(line)?),
@@ -512,12 +547,13 @@ impl AcquireRequest {
     ///
     /// # Errors
     /// Same as [`Client::pool`].
-    pub fn pool(&self, client: &Client) -> Result<Option<MemberSet>, Error> {
+    pub fn pool(&self, client: &Client, caller: &Caller) -> Result<Option<MemberSet>, Error> {
         let Some(members) = self.pool.clone() else {
             return Ok(None);
         };
 
-        let configure = |lock| self.with_label(apply_policy(lock, &self.options()));
+        let configure =
+            |lock| self.with_label(apply_policy(lock, &self.options()).for_caller(caller));
         let pool = client.pool_of(members)?.with(configure);
         pool.several(self.count.unwrap_or(1)).map(Some)
     }

@@ -2,7 +2,7 @@
 
 use super::requests::AcquireRequest;
 use super::worker::WorkerId;
-use crate::output::view::{LockView, millis};
+use crate::output::view::{ClaimView, LockView, millis};
 use leasehold::internal::ErrorCause;
 use leasehold::{ClaimId, Error, ErrorKind, Token};
 use serde::{Serialize, Serializer};
@@ -111,6 +111,10 @@ impl<'a> ResumedLock<'a> {
     }
 }
 
+/// The response to `waiting`.
+#[derive(Debug, Serialize)]
+pub struct EmptyResponse {}
+
 /// The response to `detach`.
 #[derive(Debug, Serialize)]
 pub struct DetachResponse {
@@ -122,6 +126,15 @@ pub struct DetachResponse {
 #[derive(Debug, Serialize)]
 pub struct BusyResponse {
     busy: bool,
+    /// The lock at which the wait has ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// Who holds it, human-readable.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub why: Option<String>,
+    /// Its holders shortly before the timeout.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub holders: Option<Vec<ClaimView>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     capacities: Vec<CapacityMismatch>,
 }
@@ -131,6 +144,9 @@ impl BusyResponse {
     pub fn new(capacities: Vec<CapacityMismatch>) -> BusyResponse {
         BusyResponse {
             busy: true,
+            name: None,
+            why: None,
+            holders: None,
             capacities,
         }
     }
@@ -212,12 +228,19 @@ impl ErrorResponse {
             overloaded: false,
         }
     }
+
+    /// Returns the response that asks a client whether its `acquire` blocks its main thread.
+    pub fn under_run() -> ErrorResponse {
+        let message = "a `leasehold run` above this process holds a lock of this name: repeat the request with main_thread";
+        ErrorResponse::invalid(message.into(), Some(ErrorCode::UnderRun))
+    }
 }
 
 impl From<Error> for ErrorResponse {
     fn from(error: Error) -> ErrorResponse {
         let kind = match error.kind() {
             ErrorKind::Config => "config",
+            ErrorKind::Deadlock => "deadlock",
             ErrorKind::Lost => "lost",
             ErrorKind::Permission => "permission",
             ErrorKind::Unsupported => "unsupported",
@@ -255,6 +278,8 @@ pub enum ErrorCode {
     },
     /// This agent does not know the request's `do`.
     UnknownOp,
+    /// The `acquire` needs the field `main_thread`.
+    UnderRun,
 }
 
 impl ErrorCode {
@@ -294,6 +319,13 @@ pub struct LossEvent {
     pub why: String,
     /// The reason, machine-readable.
     pub reason: &'static str,
+}
+
+/// The notification of a warning about a wait.
+#[derive(Debug, Serialize)]
+pub struct WarningEvent {
+    /// The text for the client's log.
+    pub warning: String,
 }
 
 /// The notification that the holders of a watched lock have changed.

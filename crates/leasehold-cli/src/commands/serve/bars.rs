@@ -3,9 +3,10 @@
 use crate::monitor::{ClaimEnd, ClaimRole, EndCause, EndedClaim, Ending, TrackedClaim};
 use crate::output::stderr::printable;
 use crate::output::view::millis;
-use leasehold::ClaimState;
+use leasehold::{ClaimInfo, ClaimState, ClientInfo};
 use serde::{Deserialize, Serialize};
 use std::num::NonZero;
+use std::time::Duration;
 
 /// A hold or a wait, ongoing or ended. Times are Unix milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,17 +56,24 @@ pub struct ClaimBar {
 impl ClaimBar {
     /// Returns the bar of an ongoing claim.
     pub fn new(role: ClaimRole, tracked: &TrackedClaim) -> ClaimBar {
-        let info = &tracked.info;
+        ClaimBar {
+            to: tracked.lease_end.map(millis),
+            is_overdue: role == ClaimRole::Holds && tracked.has_stopped_renewing(),
+            ..ClaimBar::from_info(role, &tracked.info, tracked.began)
+        }
+    }
+
+    fn from_info(role: ClaimRole, info: &ClaimInfo, began: Duration) -> ClaimBar {
         let client = info.client_info();
 
         ClaimBar {
             role,
-            from: millis(tracked.began),
-            to: tracked.lease_end.map(millis),
+            from: millis(began),
+            to: None,
             end: None,
             outcome: None,
             cause: None,
-            is_overdue: role == ClaimRole::Holds && tracked.has_stopped_renewing(),
+            is_overdue: false,
             state: info.state,
             claim: info.claim.map(|claim| claim.to_string()),
             token: info.token.map(|token| token.to_string()),
@@ -77,6 +85,13 @@ impl ClaimBar {
             foreign: info.foreign.clone(),
             waiting_tasks: NonZero::new(info.waiting_tasks()),
         }
+    }
+
+    /// Returns the bar of a hold or a wait of which only the process is known.
+    pub fn of_process(role: ClaimRole, process: &ClientInfo, began: Duration) -> ClaimBar {
+        let mut info = ClaimInfo::default();
+        info.client_info = Some(process.clone());
+        ClaimBar::from_info(role, &info, began)
     }
 
     /// Returns the bar of a claim that has ended.

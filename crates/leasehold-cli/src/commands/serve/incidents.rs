@@ -30,6 +30,8 @@ pub enum IncidentKind {
     StoreDown,
     /// Processes wait for each other's locks.
     Deadlock,
+    /// A wait has failed, since it was in a deadlock.
+    DeadlockVictim,
     /// A Redis primary grants no lock, because its replicas are silent.
     ReplicaStall,
     /// A hold ended without a release.
@@ -56,7 +58,10 @@ impl IncidentKind {
     /// Returns true for the ending of a hold, which has no duration.
     pub fn is_instant(self) -> bool {
         use IncidentKind::*;
-        matches!(self, Lost | Crashed | Revoked | Unknown | Terminated)
+        matches!(
+            self,
+            DeadlockVictim | Lost | Crashed | Revoked | Unknown | Terminated
+        )
     }
 }
 

@@ -10,7 +10,7 @@
 //! election.
 
 use super::bars::ClaimBar;
-use super::deadlocks::{DeadlockDetector, WaitEdge};
+use super::deadlocks::Deadlocks;
 use super::history::{History, MAX_AGE};
 use super::incidents::{IncidentKind, Incidents, MAX_GAP, Observation};
 use super::samples::Samples;
@@ -21,7 +21,6 @@ use crate::output::view::{self, millis};
 use leasehold::internal::Notice;
 use leasehold::internal::text::format_duration;
 use leasehold::{ClaimInfo, ClaimState, Inspection, ResourceName};
-use serde::Serialize;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
@@ -73,8 +72,8 @@ pub struct Records {
     pub incidents: Incidents,
     /// The totals of the last hour.
     pub samples: Samples,
-    /// The likely deadlocks in the last poll.
-    pub deadlocks: Vec<Vec<DeadlockStep>>,
+    /// The deadlocks that clients have found.
+    pub deadlocks: Deadlocks,
     /// The number of holds per ending other than a plain release, since startup.
     pub endings: Vec<(Ending, u64)>,
     /// The time of the last successful poll, and the round trip to the store.
@@ -85,8 +84,8 @@ pub struct Records {
     pub replica_stalls: Vec<String>,
     /// The progress of a slow listing.
     pub progress: Option<Progress>,
-    /// Knows which clients had published a `Notice::Blocked` at the last poll.
-    detector: DeadlockDetector,
+    /// The clients that had published a `Notice::Blocked` at the last poll.
+    blocked_clients: HashSet<u64>,
     /// The notices of the last poll. A notice stays in the store for many polls, and must correct
     /// the history only once.
     notices: HashSet<Notice>,
@@ -96,16 +95,6 @@ pub struct Records {
     saved_holds: Vec<(String, ClaimBar)>,
     /// [`SavedState::outage`], until the first poll.
     saved_outage: Option<[Duration; 2]>,
-}
-
-/// A lock in the cycle of a deadlock. Its holder cannot finish until the waiter of the next step
-/// gets its lock.
-#[derive(Debug, Serialize)]
-pub struct DeadlockStep {
-    /// The lock.
-    pub name: String,
-    waiter: ClaimBar,
-    holder: ClaimBar,
 }
 
 impl Records {
@@ -155,15 +144,13 @@ impl Records {
             now.saturating_sub(MAX_AGE)
         });
 
-        self.detector = DeadlockDetector::new(snapshot);
+        let blocked = (snapshot.notices.iter()).filter(|(notice, _)| *notice == Notice::Blocked);
+        let blocked = blocked.filter_map(|(_, publisher)| Some(publisher.claim?.client()));
+        self.blocked_clients = blocked.collect();
+
         let mut observed = self.observations(now);
-        let cycles = self.detector.cycles(&self.tracker, now);
-        observed.extend(cycles.iter().map(|cycle| observe_deadlock(cycle)));
+        observed.extend(self.deadlocks.update(&snapshot.cycles, now));
         observed.extend(self.observe_replica_stalls(now));
-        self.deadlocks = cycles
-            .iter()
-            .map(|cycle| cycle.iter().map(to_step).collect())
-            .collect();
         self.incidents.update(now, observed);
 
         let (held, waiting) = self.tracker.totals();
@@ -265,9 +252,14 @@ impl Records {
             .map(|wait| (wait, 1 + wait.waiting_tasks()));
         holders
             .chain(waiters)
-            .filter(|(claim, _)| is_brief || is_pool || self.detector.is_blocked(claim))
+            .filter(|(claim, _)| is_brief || is_pool || self.is_blocked(claim))
             .map(|(_, count)| count)
             .sum()
+    }
+
+    fn is_blocked(&self, waiter: &ClaimInfo) -> bool {
+        let client = waiter.claim.map(|claim| claim.client());
+        client.is_some_and(|client| self.blocked_clients.contains(&client))
     }
 
     /// Returns [`SavedState::open_holds`] for a history file.
@@ -580,37 +572,6 @@ fn incident_for(Ending { end, cause }: Ending) -> Option<(IncidentKind, &'static
         (_, Some(EndCause::Outage)) => (Unknown, "released or lost during an outage"),
         (_, Some(EndCause::DataLoss)) => (Unknown, "released, or lost when all locks vanished"),
     })
-}
-
-fn observe_deadlock(cycle: &[WaitEdge]) -> Observation {
-    let since = cycle
-        .iter()
-        .map(|step| step.waiter.began)
-        .max()
-        .unwrap_or_default();
-    let names = cycle
-        .iter()
-        .chain(&cycle[..1])
-        .map(|step| step.resource.as_str());
-    let text = format!(
-        "the holders wait in a cycle: {}",
-        names.collect::<Vec<_>>().join(" → ")
-    );
-
-    Observation {
-        kind: IncidentKind::Deadlock,
-        name: cycle[0].resource.to_string(),
-        since,
-        text,
-    }
-}
-
-fn to_step(edge: &WaitEdge) -> DeadlockStep {
-    DeadlockStep {
-        name: edge.resource.to_string(),
-        waiter: ClaimBar::new(ClaimRole::Waits, edge.waiter),
-        holder: ClaimBar::new(ClaimRole::Holds, edge.holder),
-    }
 }
 
 #[cfg(test)]

@@ -146,15 +146,19 @@ fn record_endings(records: &Records) {
 }
 
 fn record_deadlocks(records: &Records, max: usize) {
-    let help = "Lower bound of deadlocks: only cycles of `leasehold run` are detected";
+    let help = "Deadlocks that have ended with a failed wait";
+    let victims = records.deadlocks.victims;
+    set_counter("leasehold_store_deadlock_victims_total", help, &[], victims);
+
+    let help = "Likely deadlocks, which no victim ends";
     set_gauge(
         "leasehold_store_deadlocks",
         help,
         &[],
-        records.deadlocks.len() as f64,
+        records.deadlocks.cycles.len() as f64,
     );
 
-    for step in records.deadlocks.iter().flatten().take(max) {
+    for step in records.deadlocks.cycles.iter().flatten().take(max) {
         let help = "1 if the lock is in a likely deadlock";
         set_gauge(
             "leasehold_resource_deadlocked",

@@ -4,10 +4,11 @@
 //! those names, a *trouble* is an incident, and `hand_offs` is a rate per second.
 
 use super::bars::ClaimBar;
+use super::deadlocks::DeadlockStep;
 use super::history::DurationStats;
 use super::incidents::{Incident, IncidentGroup, IncidentKind, group_similar};
 use super::order::sorted_by;
-use super::records::{DeadlockStep, Records};
+use super::records::Records;
 use crate::monitor::{ClaimRole, Filter, LockTracker, Progress, TrackedClaim};
 use crate::output::view::millis;
 use leasehold::internal::LockUsage;
@@ -130,7 +131,7 @@ impl<'r> Overview<'r> {
             let kind = worst.entry(incident.name.as_str()).or_insert(incident.kind);
             *kind = incident.kind.min(*kind);
         }
-        for step in records.deadlocks.iter().flatten() {
+        for step in records.deadlocks.cycles.iter().flatten() {
             worst.insert(&step.name, IncidentKind::Deadlock);
         }
 
@@ -175,7 +176,8 @@ impl<'r> Overview<'r> {
             hottest: records.tracker.hottest().map(ResourceName::as_str),
             lost: records.tracker.losses,
             events,
-            deadlocks: &records.deadlocks[..records.deadlocks.len().min(MAX_INCIDENTS)],
+            deadlocks: &records.deadlocks.cycles
+                [..records.deadlocks.cycles.len().min(MAX_INCIDENTS)],
             lost_last_hour: records.samples.total_lost(),
             more_troubles: sorted.len().saturating_sub(MAX_INCIDENTS),
             troubles: sorted.into_iter().take(MAX_INCIDENTS).collect(),
@@ -272,7 +274,7 @@ impl<'r> LockPage<'r> {
         let free = LockTracker::default();
         let lock = records.tracker.lock(resource).unwrap_or(&free);
         let sorted = records.incidents.sorted();
-        let cycles = records.deadlocks.iter().map(Vec::as_slice);
+        let cycles = records.deadlocks.cycles.iter().map(Vec::as_slice);
         let members = records
             .tracker
             .members(name)

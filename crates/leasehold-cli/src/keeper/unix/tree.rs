@@ -120,37 +120,6 @@ pub fn ancestors(pid: Pid) -> Vec<Pid> {
     }
 }
 
-/// Returns the nearest ancestors that do nothing but wait for this process, from which deadlock
-/// detection learns which outer runs it blocks. Those are keepers and sleeping shells with only one
-/// child, and the `leasehold run` above each keeper. Any other program may be doing other work.
-pub fn waiting_ancestors() -> Vec<Pid> {
-    const SHELLS: [&str; 6] = ["sh", "ash", "bash", "dash", "ksh", "zsh"];
-
-    let mut is_above_keeper = false;
-    let waits = |pid: &Pid| {
-        let read = |name| fs::read(format!("/proc/{}/{name}", pid.as_raw_nonzero()));
-        let [command_line, stat] = ["cmdline", "stat"]
-            .map(|name| String::from_utf8_lossy(&read(name).unwrap_or_default()).into_owned());
-
-        let mut args = command_line.split('\0');
-        let program = args
-            .next()
-            .and_then(|path| path.rsplit('/').next())
-            .unwrap_or_default();
-        let is_keeper = args.next() == Some(SUBCOMMAND);
-        let is_asleep = stat
-            .rsplit_once(") ")
-            .is_some_and(|(_, state)| state.starts_with('S'));
-
-        // The walk goes upwards, and the parent of a keeper is its run.
-        let is_run = std::mem::replace(&mut is_above_keeper, is_keeper);
-        let is_sleeping_shell = is_asleep && SHELLS.contains(&program);
-        is_run || ((is_keeper || is_sleeping_shell) && children(*pid).len() == 1)
-    };
-
-    ancestors(getpid()).into_iter().take_while(waits).collect()
-}
-
 /// Returns true while `keeper` is an ancestor of this process.
 pub fn is_ancestor(keeper: Pid) -> bool {
     ancestors(getpid()).contains(&keeper)

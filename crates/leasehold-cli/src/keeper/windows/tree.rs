@@ -50,14 +50,6 @@ pub fn ancestors(pid: Pid) -> Vec<Pid> {
     enclosing.into_iter().map(|(_, keeper)| keeper).collect()
 }
 
-/// Returns the keepers whose only process is this one.
-pub fn waiting_ancestors() -> Vec<Pid> {
-    ancestors(own_pid())
-        .into_iter()
-        .filter(|keeper| descendant_names(*keeper).len() == 1)
-        .collect()
-}
-
 /// Returns true while `keeper` is alive and its job contains this process.
 pub fn is_ancestor(keeper: Pid) -> bool {
     let members = job_members(keeper);

@@ -1,12 +1,13 @@
 //! The variables that tell a command, and the runs inside it, which locks are held.
 
-use super::plan::RunPlan;
+use super::plan::{Leftovers, RunPlan};
 use crate::lease::nested::{self, OuterLock};
 use crate::lease::set::{Lease, LeaseSet, LeaseSource};
 use crate::output::fault::Fault;
 use crate::output::view::millis;
 use crate::store::Store;
-use leasehold::ClaimId;
+use leasehold::internal::{PoolMembers, RunTerms};
+use leasehold::{ClaimId, Renewal};
 use std::io::ErrorKind;
 use std::process::{Command, Stdio};
 
@@ -42,11 +43,31 @@ pub(super) fn variables(plan: &RunPlan, store: &Store, set: &LeaseSet) -> Variab
         ("LEASEHOLD_TOKEN".into(), set.first().token.to_string()),
         ("LEASEHOLD_CLAIM".into(), set.first().claim.clone()),
     ]);
+    variables.push((RunTerms::VARIABLE.into(), terms(plan, set)));
     let members: Vec<&str> = set.iter().filter_map(Lease::member).collect();
     if !members.is_empty() {
         variables.push(("LEASEHOLD_MEMBER".into(), members.join(",")));
     }
     variables
+}
+
+/// Returns what a process below the run must know to tell whether its wait is a deadlock.
+fn terms(plan: &RunPlan, set: &LeaseSet) -> String {
+    let lock = &plan.request.lock;
+    let is_renewed = lock.max_hold.is_none() && lock.renew == Renewal::Auto;
+    let members = plan.request.members.as_ref();
+    let pool = members.and_then(|members| PoolMembers::new(&plan.names[0], members).ok());
+
+    let terms = RunTerms {
+        claim: set.first().claim.clone(),
+        pool: pool.map(|pool| pool.checksum()),
+        is_unlimited: is_renewed
+            && plan.kill_on_loss
+            && plan.max_runtime.is_none()
+            && plan.claim.is_none(),
+        ends_tree: plan.leftovers != Leftovers::Leave,
+    };
+    serde_json::to_string(&terms).expect("strings and numbers always serialize")
 }
 
 /// Rejects a run with so many locks that its keeper could not be started.

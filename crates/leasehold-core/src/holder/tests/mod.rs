@@ -192,8 +192,5 @@ impl TimedHolder {
 }
 
 fn blocker(ms: u64) -> Blocker {
-    Blocker {
-        by: None,
-        lease_left: Some(Duration::from_millis(ms)),
-    }
+    Blocker::mutex(None, Some(Duration::from_millis(ms)))
 }

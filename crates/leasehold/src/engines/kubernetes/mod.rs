@@ -280,10 +280,7 @@ impl Namespace {
             .zip(lease_left)
             .is_some_and(|(at, left)| times.is_overdue(at, left));
         let text = lease.holder.clone();
-        let blocker = Some(Blocker {
-            by: None,
-            lease_left,
-        });
+        let blocker = Some(Blocker::mutex(None, lease_left));
         (
             Stored {
                 version: Stored::FOREIGN_VERSION,

@@ -4,6 +4,7 @@ use super::Lock;
 use crate::engine::{ClaimInfo, ClaimState, Inspection};
 use crate::error::Error;
 use crate::lock::guard::Guard;
+use crate::lock::waits::Caller;
 use futures_util::future::{Either, select};
 use std::pin::pin;
 use std::sync::Arc;
@@ -54,7 +55,8 @@ impl Election {
         // With the local queue, candidates of one client would share a claim, and watchers would
         // not see leadership pass between them. So each term of a leader gets its own claim.
         Election {
-            lock: lock.local_queue(false),
+            // A standby's wait is normal, whatever else its task holds.
+            lock: lock.local_queue(false).for_caller(&Caller::default()),
             resigned: Arc::default(),
         }
     }

@@ -1,11 +1,12 @@
 //! The handle for every kind of lock, which claims some or all of a resource's permits.
 
-use super::LockSet;
+use super::{LockSet, PoolMembers};
 use crate::driver::{LockSpec, PoolRole, PreparedLock, WaitLimit};
 use crate::error::Error;
 use crate::lock::guard::Guard;
-use crate::lock::session::{ClientSession, Owner};
-use leasehold_core::{Durability, HoldPolicy, Instant, PermitRequest, Renewal, ResourceName};
+use crate::lock::session::{AcquireRequest, ClientSession, Owner, SetProgress};
+use crate::lock::waits::Caller;
+use leasehold_core::{Durability, HoldPolicy, PermitRequest, Renewal, ResourceName};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +28,9 @@ const MAX_LABEL_BYTES: usize = 256;
 /// `client.mutex("order:123:pay")?.ttl(Duration::from_secs(10))`, and validated on acquire.
 ///
 /// A task that acquires a lock that it already holds waits for itself, unless both handles have the
-/// same [`Lock::owner`]. With the `tracing` feature, such a wait logs a warning.
+/// same [`Lock::owner`]. With the `tracing` feature, such a likely deadlock logs a warning. Inside a
+/// blocking `using` it is certain, and fails with
+/// [`ErrorKind::Deadlock`](crate::ErrorKind::Deadlock).
 ///
 /// # Examples
 /// ```
@@ -52,6 +55,7 @@ pub struct Lock {
     session: Arc<ClientSession>,
     spec: PreparedLock,
     owner: Option<Owner>,
+    caller: Option<Caller>,
     /// An out-of-range argument of [`Lock::permits`]. That setter cannot return an error, so the
     /// next acquire does.
     invalid_permits: Option<u32>,
@@ -83,12 +87,13 @@ impl Lock {
                 .with_resource(&resource));
         }
 
-        let spec = PreparedLock::new(session.default_spec(resource, permits));
+        let spec = PreparedLock::new(LockSpec::new(session.driver(), resource, permits));
         let session = Arc::clone(session);
         Ok(Lock {
             session,
             spec,
             owner: None,
+            caller: None,
             invalid_permits: None,
         })
     }
@@ -104,14 +109,14 @@ impl Lock {
     /// of a pool must take a second member.
     pub(super) fn to_member(
         &self,
-        pool: &ResourceName,
+        pool: &PoolMembers,
         member: &ResourceName,
         is_probably_busy: bool,
     ) -> Lock {
         let lock = self.clone().modify(|spec| {
             spec.resource = member.clone();
             spec.is_probably_busy = is_probably_busy;
-            spec.pool_role = Some(PoolRole::Member(pool.clone()));
+            spec.pool_role = Some(PoolRole::Member(pool.pool.clone(), pool.checksum));
         });
         Lock {
             owner: None,
@@ -125,6 +130,10 @@ impl Lock {
 
     pub(super) fn spec(&self) -> &LockSpec {
         &self.spec
+    }
+
+    pub(super) fn caller(&self) -> Option<&Caller> {
+        self.caller.as_ref()
     }
 
     pub(super) fn permit_request(&self) -> PermitRequest {
@@ -254,6 +263,13 @@ impl Lock {
         self
     }
 
+    /// Sets on whose behalf the lock is acquired, instead of the calling task or thread.
+    #[doc(hidden)]
+    pub fn for_caller(mut self, caller: &Caller) -> Lock {
+        self.caller = Some(caller.clone());
+        self
+    }
+
     /// Acquires the lock, runs `work`, and releases the lock. `timeout` limits the wait for the
     /// lock: pass a `Duration`, or `None` to wait indefinitely.
     ///
@@ -320,7 +336,8 @@ impl Lock {
     /// # Errors
     /// Only errors that waiting cannot fix: [`ErrorKind::Config`](crate::ErrorKind::Config),
     /// [`ErrorKind::Permission`](crate::ErrorKind::Permission),
-    /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported); and
+    /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported),
+    /// [`ErrorKind::Deadlock`](crate::ErrorKind::Deadlock) in the blocking API; and
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) once the client was shut down.
     ///
     /// # Cancel safety
@@ -359,15 +376,18 @@ impl Lock {
     pub(super) async fn acquire_with(
         &self,
         limit: WaitLimit,
-        set_began_at: Option<Instant>,
+        set: Option<SetProgress<'_>>,
     ) -> Result<Option<Guard>, Error> {
         self.validate()?;
 
-        Ok(self
-            .session
-            .acquire(&self.spec, self.owner, limit, set_began_at)
-            .await?
-            .map(Guard::from_hold))
+        let request = AcquireRequest {
+            owner: self.owner,
+            caller: self.caller(),
+            limit,
+            set,
+        };
+        let hold = self.session.acquire(&self.spec, request).await?;
+        Ok(hold.map(Guard::from_hold))
     }
 
     pub(super) fn validate(&self) -> Result<(), Error> {

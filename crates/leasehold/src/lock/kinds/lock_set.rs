@@ -14,6 +14,7 @@ use crate::error::{Error, ErrorKind};
 use crate::fence::{Dialect, Fence, FenceError};
 use crate::lock::detached_hold::DetachedHold;
 use crate::lock::guard::Guard;
+use crate::lock::session::SetProgress;
 use crate::outcome::Released;
 use futures_util::StreamExt;
 use futures_util::future::{Either, select, try_join_all};
@@ -55,6 +56,9 @@ pub struct LockSet {
     /// Sorted by name, without duplicates.
     locks: Vec<Lock>,
 }
+
+/// The guards of a set, or the name of the lock that was busy.
+type SetResult<'a> = Result<GuardSet, &'a ResourceName>;
 
 /// Creates a set of one lock.
 impl From<Lock> for LockSet {
@@ -112,10 +116,6 @@ impl LockSet {
         }
     }
 
-    pub(super) fn locks(&self) -> &[Lock] {
-        &self.locks
-    }
-
     /// Acquires all locks within a total of `timeout`, runs `work`, and releases them. See
     /// [`Lock::using`].
     ///
@@ -147,7 +147,7 @@ impl LockSet {
     /// # Cancel safety
     /// Dropping the future releases the locks that were acquired so far.
     pub async fn try_acquire(&self) -> Result<Option<GuardSet>, Error> {
-        self.acquire_with(|| WaitLimit::Once).await
+        Ok(self.acquire_with(|| WaitLimit::Once).await?.ok())
     }
 
     /// Acquires all locks. Waits indefinitely, even while the store is down.
@@ -173,6 +173,10 @@ impl LockSet {
     /// # Cancel safety
     /// Dropping the future releases the locks that were acquired so far.
     pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Option<GuardSet>, Error> {
+        Ok(self.acquire_within(timeout).await?.ok())
+    }
+
+    pub(super) async fn acquire_within(&self, timeout: Duration) -> Result<SetResult<'_>, Error> {
         let deadline = self.now() + timeout;
         let limit = || {
             if timeout.is_zero() {
@@ -219,7 +223,7 @@ impl LockSet {
     }
 
     /// `limit` is called before each wait, so that all locks share one timeout.
-    async fn acquire_with(&self, limit: impl Fn() -> WaitLimit) -> Result<Option<GuardSet>, Error> {
+    async fn acquire_with(&self, limit: impl Fn() -> WaitLimit) -> Result<SetResult<'_>, Error> {
         // Releases the acquired locks on an early return, or if this future is dropped.
         let mut partial = PartialLockSet {
             guards: Vec::with_capacity(self.locks.len()),
@@ -228,12 +232,12 @@ impl LockSet {
         let (first, others) = self.locks.split_first().expect("a lock set is never empty");
         let began_at = self.now();
         let Some(guard) = first.acquire_with(limit(), None).await? else {
-            return Ok(None);
+            return Ok(Err(first.resource()));
         };
         partial.guards.push(guard);
 
         if !others.is_empty() && !Box::pin(partial.acquire_rest(others, limit, began_at)).await? {
-            return Ok(None);
+            return Ok(Err(self.locks[partial.guards.len()].resource()));
         }
 
         // An earlier lease may have expired just as the last lock was granted.
@@ -241,7 +245,7 @@ impl LockSet {
             .guards
             .iter()
             .try_for_each(|guard| guard.check(Duration::ZERO))?;
-        Ok(Some(partial.complete()))
+        Ok(Ok(partial.complete()))
     }
 
     fn now(&self) -> Instant {
@@ -284,10 +288,14 @@ impl PartialLockSet {
                 hold_ends.push(async move { guard.wait_for_end().await });
             }
 
-            let acquire = pin!(lock.acquire_with(limit(), Some(began_at)));
-            let acquired = match select(acquire, hold_ends.select_next_some()).await {
-                Either::Left((acquired, _)) => acquired,
-                Either::Right((error, _)) => return Err(error),
+            let acquired = {
+                let taken = &self.guards;
+                let set = SetProgress { began_at, taken };
+                let acquire = pin!(lock.acquire_with(limit(), Some(set)));
+                match select(acquire, hold_ends.select_next_some()).await {
+                    Either::Left((acquired, _)) => acquired,
+                    Either::Right((error, _)) => return Err(error),
+                }
             };
 
             match acquired {
@@ -367,8 +375,12 @@ async fn probe(
     timeout: Duration,
     began_at: Instant,
 ) -> Result<Option<PartialLockSet>, Error> {
+    let set = SetProgress {
+        began_at,
+        taken: &[],
+    };
     let guard = lock
-        .acquire_with(WaitLimit::Probe(timeout), Some(began_at))
+        .acquire_with(WaitLimit::Probe(timeout), Some(set))
         .await?;
     Ok(guard.map(|guard| PartialLockSet {
         guards: vec![guard],

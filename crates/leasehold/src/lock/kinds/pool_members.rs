@@ -3,7 +3,7 @@
 use crate::error::Error;
 use crate::runtime::Unpoisoned;
 use crate::weak_map::WeakMap;
-use leasehold_core::ResourceName;
+use leasehold_core::{ResourceName, fnv1a};
 use rustc_hash::FxBuildHasher;
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -18,7 +18,7 @@ static LISTS: LazyLock<Mutex<WeakMap<u64, PoolMembers>>> = LazyLock::new(Mutex::
 pub struct PoolMembers {
     pub(super) pool: ResourceName,
     /// Their full names, sorted and without duplicates.
-    pub(super) names: Vec<ResourceName>,
+    pub(super) names: Arc<[ResourceName]>,
     /// The same in every process and version.
     pub(super) checksum: u64,
     given: Vec<String>,
@@ -57,16 +57,13 @@ impl PoolMembers {
     }
 
     fn from_names(pool: ResourceName, names: Vec<ResourceName>, given: Vec<String>) -> PoolMembers {
-        // This is FNV-1a. No name contains the zero byte that ends it.
+        // No name contains the zero byte that ends it.
         let all = std::iter::once(&pool).chain(&names);
-        let bytes = all.flat_map(|name| name.as_str().bytes().chain([0]));
-        let checksum = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-        });
+        let checksum = fnv1a(all.flat_map(|name| name.as_str().bytes().chain([0])));
 
         PoolMembers {
             pool,
-            names,
+            names: names.into(),
             checksum,
             given,
         }
@@ -75,6 +72,11 @@ impl PoolMembers {
     /// Returns the members' full names, sorted.
     pub fn names(&self) -> &[ResourceName] {
         &self.names
+    }
+
+    /// Returns the number that identifies this list in every process.
+    pub fn checksum(&self) -> u64 {
+        self.checksum
     }
 
     /// Checks that one acquire can take `count` members.

@@ -6,7 +6,7 @@
 
 use super::Lock;
 use super::pool_members::PoolMembers;
-use crate::driver::{PoolRole, PreparedLock};
+use crate::driver::{LockSpec, PoolRole, PreparedLock};
 use crate::engine::{ClaimInfo, Inspection};
 use crate::lock::session::ClientSession;
 use leasehold_core::{HoldPolicy, PermitRequest, ResourceName};
@@ -22,7 +22,8 @@ const LABEL_MARK: char = '\u{1}';
 /// Each list has its own queue, or a first waiter would block those that can use other members.
 pub(super) fn queue(members: &PoolMembers, template: &Lock, count: usize) -> PreparedLock {
     let own_label = template.spec().label.as_deref();
-    let label = own_label.or(template.session().driver().client_label());
+    let client = template.session().driver().client_info();
+    let label = own_label.or(client.label.as_deref());
     let label = format!(
         "{LABEL_MARK}{} {count} {}{LABEL_MARK}{}",
         members.names.len(),
@@ -43,7 +44,7 @@ fn hidden_mutex(members: &PoolMembers, session: &ClientSession, kind: &str) -> P
     let name = format!("{}{kind}:{:016x}", ResourceName::NOTICE, members.checksum);
     let name = ResourceName::stored(&name).expect("this is a notice's name");
 
-    let mut spec = session.default_spec(name, PermitRequest::MUTEX);
+    let mut spec = LockSpec::new(session.driver(), name, PermitRequest::MUTEX);
     spec.pool_role = Some(PoolRole::Queue(members.pool.clone()));
     if !has_costly_requests(session) {
         spec.policy.ttl = QUEUE_TTL.min(session.driver().engine().max_lease());

@@ -5,10 +5,12 @@ use super::pool_round::Rounds;
 use super::{GuardSet, LockPool};
 use crate::driver::{ActiveHold, Driver, PoolWait, WaitLimit};
 use crate::error::Error;
+use crate::lock::session::SetProgress;
+use crate::lock::waits::{Demand, PoolDemand, WaitStart, Waits};
 use futures_util::future::{Either, select};
-use leasehold_core::{Instant, RequestError};
+use leasehold_core::{ClaimId, Instant, RequestError};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// In a pool of this size, a waiter tries [`EARLY_ATTEMPTS`] members before it queues. Such a pool is
@@ -48,6 +50,8 @@ pub(super) struct MemberSearch<'a> {
     turn_at: Instant,
     rounds: Rounds,
     attempts: usize,
+    /// The claim that holds the pool's queue for this acquire.
+    turn: Arc<OnceLock<ClaimId>>,
 }
 
 impl MemberSearch<'_> {
@@ -70,17 +74,46 @@ impl MemberSearch<'_> {
             turn_at: driver.runtime().now(),
             rounds: Rounds::new(size, pool.count, start),
             attempts: 0,
+            turn: Arc::default(),
         };
 
         let is_waiting = timeout != Some(Duration::ZERO);
         let report = PoolWait::start(driver, pool.name(), is_waiting);
-        let result = if is_waiting {
-            search.wait(timeout).await
-        } else {
-            search.try_each().await
-        };
+        let result = search.watch(timeout).await;
         report.finish(&result);
         result
+    }
+
+    /// Searches, unless the wait is a deadlock.
+    async fn watch(&mut self, timeout: Option<Duration>) -> Result<Option<GuardSet>, Error> {
+        let pool = self.pool;
+        let turn = Arc::clone(&self.turn);
+        let demand = || {
+            Demand::Pool(PoolDemand {
+                name: pool.name().clone(),
+                members: Arc::clone(&pool.members.names),
+                checksum: pool.members.checksum,
+                count: pool.count,
+                queue: pool.queue.resource.clone(),
+                turn: Arc::clone(&turn),
+            })
+        };
+
+        let waits = &pool.template.session().waits;
+        let caller = pool.template.caller();
+        if Waits::is_under_run(caller, &pool.members.names) {
+            Box::pin(waits.check_own_run(caller, demand())).await?;
+        }
+        if timeout == Some(Duration::ZERO) {
+            return self.try_each().await;
+        }
+
+        let start = WaitStart {
+            caller,
+            limit: timeout.map_or(WaitLimit::Forever, WaitLimit::For),
+            describe: || (demand(), Vec::new()),
+        };
+        waits.watch(start, pin!(self.wait(timeout))).await
     }
 
     async fn try_each(&mut self) -> Result<Option<GuardSet>, Error> {
@@ -123,10 +156,13 @@ impl MemberSearch<'_> {
 
         // A waiter that loses its turn continues, since it has waited longest.
         let driver = self.driver;
-        let queued = driver.acquire(&self.pool.queue, limit, None).await;
+        let queued = driver.acquire(&self.pool.queue, limit, None, None).await;
         let hold = queued.map_err(|error| error.with_resource(self.pool.name()))?;
         let turn = hold.map(|hold| HiddenHold { driver, hold });
         self.turn_at = self.now();
+        if let Some(turn) = &turn {
+            self.turn.get_or_init(|| turn.hold.claim);
+        }
 
         // The turn can come after the deadline, if the client first had to reconnect.
         let cutoff = deadline.max(self.turn_at) + LAST_ROUND_TIMEOUT;
@@ -146,7 +182,7 @@ impl MemberSearch<'_> {
 
         let lock = reservation(&self.pool.members, self.pool.template.session());
         let reserve = pin!(async {
-            let hold = driver.acquire(&lock, WaitLimit::Forever, None).await;
+            let hold = driver.acquire(&lock, WaitLimit::Forever, None, None).await;
             let _hold = hold.ok().flatten().map(|hold| HiddenHold { driver, hold });
             std::future::pending::<()>().await;
         });
@@ -246,9 +282,13 @@ impl MemberSearch<'_> {
         self.attempts += 1;
 
         let template = &self.pool.template;
-        let lock = template.to_member(self.pool.name(), member, is_probably_busy);
+        let lock = template.to_member(&self.pool.members, member, is_probably_busy);
         let limit = WaitLimit::Probe(cutoff.since(self.now()));
-        match lock.acquire_with(limit, Some(self.began_at)).await {
+        let set = SetProgress {
+            began_at: self.began_at,
+            taken: &[],
+        };
+        match lock.acquire_with(limit, Some(set)).await {
             Ok(guard) => Ok(self.rounds.record(guard)),
             Err(error) => {
                 self.rounds.record(None);

@@ -6,8 +6,10 @@
 use super::{GuardSet, LockSet};
 use crate::error::{Error, ErrorKind};
 use crate::lock::guard::Guard;
+use crate::lock::waits::OpenScope;
 use crate::outcome::Released;
 use futures_util::future::join_all;
+use leasehold_core::ResourceName;
 use std::time::Duration;
 
 /// Keeps the locks of one `using` call held, even if the work drops its own guard.
@@ -23,10 +25,7 @@ impl HoldScope {
         timeout: Option<Duration>,
     ) -> Result<HoldScope, Error> {
         let guards = match timeout {
-            Some(timeout) => locks
-                .acquire_timeout(timeout)
-                .await?
-                .ok_or_else(|| busy_error(locks))?,
+            Some(timeout) => locks.acquire_within(timeout).await?.map_err(busy_error)?,
             None => locks.acquire().await?,
         };
         Ok(HoldScope::new(guards))
@@ -46,6 +45,14 @@ impl HoldScope {
 
     pub(crate) fn guards(&self) -> GuardSet {
         self.guards.clone()
+    }
+
+    /// Runs the work of a blocking `using`. Any wait in it certainly blocks these holds.
+    pub(crate) fn run_blocking<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _open = OpenScope::new(self.guards.guards().iter().map(Guard::active_hold));
+        #[cfg(feature = "tracing")]
+        let _span = self.span().entered();
+        work()
     }
 
     #[cfg(feature = "tracing")]
@@ -68,11 +75,8 @@ impl HoldScope {
     }
 }
 
-fn busy_error(locks: &LockSet) -> Error {
-    match locks.locks() {
-        [lock] => Error::new(ErrorKind::Busy, "the lock is busy").with_resource(lock.resource()),
-        _ => Error::new(ErrorKind::Busy, "a lock of the set is busy"),
-    }
+fn busy_error(name: &ResourceName) -> Error {
+    Error::new(ErrorKind::Busy, "the lock is busy").with_resource(name)
 }
 
 /// Releases a hold, and fails if it did not last until now.

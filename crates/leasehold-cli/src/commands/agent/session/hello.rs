@@ -1,13 +1,16 @@
 //! The first request of a connection, which checks the protocol version and selects the store.
 
+use crate::commands::agent::claims::ProcessClaims;
 use crate::commands::agent::clients::ClientPool;
 use crate::commands::agent::instance;
 use crate::commands::agent::lines::{Outbox, RequestReader};
 use crate::commands::agent::link::StoreLink;
 use crate::commands::agent::requests::{AgentRequest, HelloRequest, VERSION};
 use crate::commands::agent::responses::HelloResponse;
+use leasehold::internal::OuterRuns;
 use leasehold::{Error, ErrorKind};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncRead;
 use tokio::time::timeout;
@@ -15,13 +18,30 @@ use tokio::time::timeout;
 /// How long `hello` waits for the store so that it can report an invalid URL.
 const URL_CHECK_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Handles the first request. Returns the link to the client's store.
+/// What a `hello` has set up.
+pub struct Handshake {
+    /// The link to the client's store.
+    pub link: Rc<StoreLink>,
+    /// The claims that its process has in that store.
+    pub process_claims: Rc<ProcessClaims>,
+    pub waits: WaitSettings,
+}
+
+/// How a client's waits are explained.
+pub struct WaitSettings {
+    /// True if it has asked for warnings, and for the holder of a busy lock.
+    pub gets_warnings: bool,
+    /// The runs above its process.
+    pub outer_runs: Option<Arc<OuterRuns>>,
+}
+
+/// Handles the first request.
 pub async fn handshake(
     clients: &Rc<ClientPool>,
     input: &mut RequestReader<impl AsyncRead + Unpin>,
     outbox: &Outbox,
     pid: Option<i32>,
-) -> Option<Rc<StoreLink>> {
+) -> Option<Handshake> {
     let (id, request) = input
         .next()
         .await?
@@ -47,7 +67,16 @@ pub async fn handshake(
     };
     outbox.respond(id, response);
 
-    Some(link)
+    let pid = pid.and_then(|pid| u32::try_from(pid).ok());
+    let waits = WaitSettings {
+        gets_warnings: hello.waits,
+        outer_runs: pid.filter(|_| hello.waits).and_then(OuterRuns::of_process),
+    };
+    Some(Handshake {
+        process_claims: clients.process_claims(link.key()),
+        link,
+        waits,
+    })
 }
 
 async fn connect(

@@ -17,8 +17,9 @@ mod hello;
 mod release;
 mod resume;
 mod supervisor;
+mod waits;
 
-use super::claims::{SessionClaim, SessionClaims};
+use super::claims::{ProcessClaims, SessionClaim, SessionClaims};
 use super::clients::ClientPool;
 use super::hold::{AgentHold, HoldLoss};
 use super::lines::{Outbox, RequestReader};
@@ -26,7 +27,7 @@ use super::link::{ConnectedClient, StoreLink};
 use super::orphans::Origin;
 use super::presence::Presence;
 use super::requests::{
-    AcquireRequest, AgentRequest, CheckRequest, CredentialsRequest, HoldRef, LockRef, ResizeRequest,
+    AgentRequest, CheckRequest, CredentialsRequest, HoldRef, LockRef, ResizeRequest,
 };
 use super::responses::{
     AsString, BusyResponse, CapacityMismatch, ChangeEvent, CredentialsResponse, GrantResponse,
@@ -41,8 +42,7 @@ use crate::store::revoke::revoke_holds;
 use futures_util::future::join_all;
 use leasehold::internal::Notice;
 use leasehold::{
-    ClaimId, ClaimState, Client, ClientInfo, Error, Guard, GuardSet, Inspection, Instant,
-    LossReason,
+    ClaimId, ClaimState, Client, ClientInfo, Error, Guard, Inspection, Instant, LossReason,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -54,16 +54,16 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::sleep;
 
-/// After connecting, a wait keeps at least this much time, so that its first request can complete.
-const MIN_WAIT_TIMEOUT: Duration = Duration::from_millis(250);
-
 const WATCH_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The state of one connection.
 pub struct Session {
     /// Shared with the other sessions of the same process.
     link: Rc<StoreLink>,
-    claims: RefCell<SessionClaims>,
+    claims: Rc<RefCell<SessionClaims>>,
+    /// Those of all sessions of the same process and store.
+    process_claims: Rc<ProcessClaims>,
+    waits: hello::WaitSettings,
     /// Oldest first.
     recent_detaches: RefCell<VecDeque<handover::RecentDetach>>,
     outbox: Outbox,
@@ -116,10 +116,10 @@ impl Session {
 
         let work = async move {
             let mut input = RequestReader::new(input);
-            if let Some(link) = hello::handshake(clients, &mut input, &outbox, peer.pid).await {
+            if let Some(hello) = hello::handshake(clients, &mut input, &outbox, peer.pid).await {
                 let (sender, losses) = unbounded_channel();
                 let session = Rc::new(Session::new(
-                    link,
+                    hello,
                     outbox,
                     sender,
                     origin,
@@ -146,7 +146,7 @@ impl Session {
     }
 
     fn new(
-        link: Rc<StoreLink>,
+        hello: hello::Handshake,
         outbox: Outbox,
         losses: UnboundedSender<(u64, LossReason)>,
         origin: Option<Origin>,
@@ -154,8 +154,10 @@ impl Session {
         presence: Rc<Presence>,
     ) -> Session {
         Session {
-            link,
-            claims: RefCell::default(),
+            link: hello.link,
+            claims: hello.process_claims.add_session(),
+            process_claims: hello.process_claims,
+            waits: hello.waits,
             recent_detaches: RefCell::default(),
             outbox,
             losses,
@@ -198,6 +200,7 @@ impl Session {
                 .outbox
                 .fail(id, Error::config("hello was already sent")),
             AgentRequest::Acquire(req) => self.acquire(id, req, read_at),
+            AgentRequest::Waiting(req) => self.describe_wait(id, &req),
             AgentRequest::Check(req) => self.check(id, &req, read_at),
             AgentRequest::Downgrade(HoldRef { hold }) => self.downgrade(id, hold, read_at),
             AgentRequest::Release(req) => self.release(id, &req, read_at),
@@ -267,68 +270,6 @@ impl Session {
                 .respond(id, CredentialsResponse { wanted: false }),
             Err(error) => self.outbox.fail(id, error),
         }
-    }
-
-    fn acquire(self: &Rc<Session>, id: u64, mut req: Box<AcquireRequest>, read_at: Instant) {
-        if let Err(error) = req.validate() {
-            return self.outbox.fail(id, error);
-        }
-
-        let session = Rc::clone(self);
-        let task = spawn_local(async move {
-            let result = session.wait_for_grant(&req, read_at).await;
-            // No await follows, so a `release` finds either the wait or the hold.
-            match result {
-                Ok(Some(guards)) => {
-                    return session.on_granted(id, AgentHold::new(guards, req), read_at);
-                }
-                Ok(None) => session
-                    .outbox
-                    .respond(id, BusyResponse::new(session.take_mismatches())),
-                Err(error) => session.outbox.fail(id, error),
-            }
-            session.claims.borrow_mut().remove(id);
-        });
-
-        // The task runs on this thread, so it cannot complete before its wait is registered.
-        self.claims
-            .borrow_mut()
-            .insert(id, SessionClaim::Waiting(task.abort_handle()));
-        self.reschedule();
-    }
-
-    /// Waits for the store and then for the locks, both within `wait_ms`.
-    async fn wait_for_grant(
-        &self,
-        req: &AcquireRequest,
-        read_at: Instant,
-    ) -> Result<Option<GuardSet>, Error> {
-        let mut wait = req.wait_ms.map_or(Duration::MAX, Duration::from_millis);
-        let ConnectedClient { client, .. } = match self.link.connected() {
-            Some(connected) => connected,
-            None => {
-                // Connecting uses up part of the wait, and the locks get the rest.
-                let connected = Box::pin(self.link.connect(wait)).await?;
-                wait = wait
-                    .saturating_sub(now().since(read_at))
-                    .max(wait.min(MIN_WAIT_TIMEOUT));
-                connected
-            }
-        };
-
-        if let Some(pool) = req.pool(client)? {
-            // Boxed, so that the tasks of other locks stay small.
-            return match req.wait_ms {
-                Some(_) => Box::pin(pool.acquire_timeout(wait)).await,
-                None => Box::pin(pool.acquire()).await.map(Some),
-            };
-        }
-
-        let locks = req.locks(client)?;
-        if req.wait_ms.is_none() {
-            return locks.acquire().await.map(Some);
-        }
-        locks.acquire_timeout(wait).await
     }
 
     fn take_mismatches(&self) -> Vec<CapacityMismatch> {
@@ -497,7 +438,7 @@ impl Session {
     /// Cancels the wait or the watch that the request `id` started.
     fn cancel(&self, id: u64, claim: Option<SessionClaim>) {
         match claim {
-            Some(SessionClaim::Waiting(task)) => {
+            Some(SessionClaim::Waiting(task, _)) => {
                 task.abort();
                 self.outbox.respond(id, BusyResponse::new(Vec::new()));
             }

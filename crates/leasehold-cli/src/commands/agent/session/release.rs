@@ -136,7 +136,7 @@ impl Session {
         for claim in self.claims.take().into_claims() {
             match claim {
                 SessionClaim::Holding(hold) => holds.push(*hold),
-                SessionClaim::Waiting(task) | SessionClaim::Watching(task) => task.abort(),
+                SessionClaim::Waiting(task, _) | SessionClaim::Watching(task) => task.abort(),
             }
         }
 

@@ -13,6 +13,7 @@ use crate::commands::agent::responses::BusyResponse;
 use crate::commands::agent::ticket::Ticket;
 use crate::commands::agent::worker::{HoldEnd, RETRY_DELAY, TicketWorker, is_outage};
 use crate::os::{now, spawn_local};
+use leasehold::internal::Caller;
 use leasehold::{Client, Error, GuardSet, Instant, LockSet, ResourceName};
 use std::rc::Rc;
 use std::time::Duration;
@@ -32,9 +33,10 @@ impl Session {
             session.claims.borrow_mut().remove(id);
         });
 
-        self.claims
-            .borrow_mut()
-            .insert(id, SessionClaim::Waiting(task.abort_handle()));
+        self.claims.borrow_mut().insert(
+            id,
+            SessionClaim::Waiting(task.abort_handle(), Caller::default()),
+        );
         self.reschedule();
     }
 

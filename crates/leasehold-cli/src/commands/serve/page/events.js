@@ -15,6 +15,7 @@ import { badge, clock, count, lockLink, make, printable, process, processText, s
 const KINDS = /** @type {const} */ ({
   store_down: ["Outage", "red"],
   deadlock: ["Deadlock", "red"],
+  deadlock_victim: ["Deadlock ended", "red"],
   replica_stall: ["Silent replica", "red"],
   lost: ["Lost", "red"],
   crashed: ["Lost", "red"],
@@ -34,7 +35,7 @@ const UNFOLDED = 4;
 const opened = new Set();
 
 /** The kinds that are the ending of a hold, and do not last. */
-const ENDINGS = ["lost", "crashed", "revoked", "unknown", "terminated"];
+const ENDINGS = ["deadlock_victim", "lost", "crashed", "revoked", "unknown", "terminated"];
 
 /** @param {Kind} kind */
 function kindBadge(kind) {
@@ -134,11 +135,11 @@ export function deadlockCard(cycle) {
     const next = cycle[(at + 1) % cycle.length] ?? step;
     const node = make("div", "", "node");
     node.append(process(step.holder));
-    // The first 16 digits of a claim ID identify its client. If the waiter is another client than
-    // the holder, it is a `leasehold run` nested in the holder's command.
-    const isNested = next.waiter.claim?.slice(0, 16) !== step.holder.claim?.slice(0, 16);
+    // A waiter in another process than the holder's runs under that `leasehold run`.
+    const isNested = next.waiter.pid !== step.holder.pid || next.waiter.host !== step.holder.host;
     if (isNested) node.append(make("small", `nested run: ${processText(next.waiter)}`));
-    path.append(lockLink(step.name, "node"), make("span", "held by", "edge"), node, make("span", "waits for", "edge"));
+    const relation = step.holder.role === "holds" ? "held by" : "queued behind";
+    path.append(lockLink(step.name, "node"), make("span", relation, "edge"), node, make("span", "waits for", "edge"));
   });
   path.append(lockLink(cycle[0]?.name ?? "", "node again"));
   const age = make("span", "Stuck for ", "legend");

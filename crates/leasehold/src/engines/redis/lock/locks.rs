@@ -410,10 +410,7 @@ impl Locks {
 }
 
 pub(crate) fn to_blocker(state: &LockState) -> Blocker {
-    Blocker {
-        by: state.record.claim(),
-        lease_left: state.left,
-    }
+    Blocker::mutex(state.record.claim(), state.left)
 }
 
 pub(crate) fn reject(request: &Request, error: Error) -> Option<Reply> {

@@ -1,0 +1,456 @@
+//! Finds the deadlocks of one client's long waits, in rounds on the driver thread.
+//!
+//! A round posts the waits' notices, follows those of other clients, and asks the core for knots.
+//! Notices alone prove nothing: a stalled link keeps one whose wait has ended. So the members of a
+//! knot *vote*, by adding its checksum to their notices. A vote names every wait of the knot, so its
+//! voter was still waiting after all of them had begun. Once all agree, all have waited at one
+//! instant, and the deadlock was real.
+
+use super::board::{Board, MAX_CONCURRENCY};
+use super::cycle::Cycle;
+use super::holder_warnings::HolderWarnings;
+use super::long_wait::{LongWait, Posting, Vote, WaitEvent};
+use super::notice::{Notices, WaitNotice, each_notice, notice_lock, to_graph, vote_for};
+use crate::driver::Driver;
+use crate::runtime::Unpoisoned;
+use futures_util::{StreamExt, stream};
+use leasehold_core::deadlock::{Knot, LockKey, WaitGraph, WaitId};
+use leasehold_core::{Instant, ResourceName};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// How often the notices for all waits are read.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often the waits are checked for a change, and the notices for the urgent ones are read.
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The pause before a round that posts what the previous one has found.
+const FOLLOW_UP_DELAY: Duration = Duration::from_millis(10);
+
+/// How long a wait is urgent after a notice to which other clients react at their next poll.
+const URGENCY_LIMIT: Duration = Duration::from_millis(1500);
+
+/// With the second before a wait's first notice, a likely cycle has then lasted for 10 s.
+const LIKELY_CYCLE_DELAY: Duration = Duration::from_secs(9);
+
+/// How many notices one client posts. Its oldest waits come first.
+const MAX_NOTICES: usize = 2048;
+
+pub(super) struct Detector {
+    driver: Arc<Driver>,
+    pub(super) board: Board,
+    pub(super) warnings: HolderWarnings,
+    registry: Mutex<WaitRegistry>,
+}
+
+#[derive(Default)]
+struct WaitRegistry {
+    /// The oldest first.
+    waits: BTreeMap<u64, Arc<LongWait>>,
+    next_serial: u64,
+    is_running: bool,
+}
+
+/// Removes a wait and its notices on drop.
+pub(super) struct Registration<'a> {
+    detector: &'a Detector,
+    serial: u64,
+}
+
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        let wait = self.detector.registry.locked().waits.remove(&self.serial);
+        wait.inspect(|wait| self.detector.board.withdraw(wait));
+    }
+}
+
+/// What all waits of the client have to say at one instant.
+#[derive(Default)]
+struct OwnNotices {
+    by_key: Notices,
+    /// For each wait that has any, the keys at which it starts to read.
+    keys_to_read: BTreeMap<WaitId, BTreeSet<LockKey>>,
+    /// The waits whose notices differ from those of the last plan.
+    changed: BTreeSet<WaitId>,
+}
+
+impl Detector {
+    pub(super) fn new(driver: &Arc<Driver>) -> Arc<Detector> {
+        Arc::new(Detector {
+            driver: Arc::clone(driver),
+            board: Board::new(driver),
+            warnings: HolderWarnings::default(),
+            registry: Mutex::default(),
+        })
+    }
+
+    pub(super) fn register(self: &Arc<Detector>, wait: LongWait) -> Registration<'_> {
+        let mut registry = self.registry.locked();
+        let serial = registry.next_serial;
+        registry.next_serial += 1;
+        registry.waits.insert(serial, Arc::new(wait));
+
+        if !std::mem::replace(&mut registry.is_running, true) {
+            self.driver.runtime().spawn(Arc::clone(self).run());
+        }
+        Registration {
+            detector: self,
+            serial,
+        }
+    }
+
+    /// Runs until no wait is left.
+    async fn run(self: Arc<Detector>) {
+        let runtime = self.driver.runtime();
+        let mut next_poll = runtime.now();
+        let mut changed = BTreeSet::new();
+
+        while let Some(waits) = self.current_waits() {
+            let is_poll = runtime.now() >= next_poll;
+            if is_poll {
+                next_poll = runtime.now() + POLL_INTERVAL;
+                for wait in self.warnings.due(&waits, runtime.now()) {
+                    let detector = Arc::clone(&self);
+                    runtime.spawn(async move {
+                        detector.warnings.explain(&detector.driver, &wait).await;
+                    });
+                }
+            }
+
+            changed = self.round(&waits, is_poll, changed).await;
+            let pause = if changed.is_empty() {
+                TICK_INTERVAL.min(next_poll.since(runtime.now()))
+            } else {
+                Duration::ZERO
+            };
+            runtime.sleep(pause.max(FOLLOW_UP_DELAY)).await;
+        }
+    }
+
+    fn current_waits(&self) -> Option<Vec<Arc<LongWait>>> {
+        let mut registry = self.registry.locked();
+        registry.is_running = !registry.waits.is_empty();
+        let waits = registry.waits.values().cloned().collect();
+        registry.is_running.then_some(waits)
+    }
+
+    /// `changed` are the waits whose notices the last round has changed. Returns those of this one.
+    async fn round(
+        self: &Arc<Detector>,
+        waits: &[Arc<LongWait>],
+        is_poll: bool,
+        mut changed: BTreeSet<WaitId>,
+    ) -> BTreeSet<WaitId> {
+        let now = self.driver.runtime().now();
+        let mut own = self.plan(waits);
+        changed.append(&mut own.changed);
+
+        let is_due = |wait: &&Arc<LongWait>| {
+            let progress = wait.progress();
+            let has_notices = !progress.posted.is_empty();
+            let takes_part = has_notices || own.keys_to_read.contains_key(&wait.id);
+            let is_urgent = progress.urgent_until > Some(now) || changed.contains(&wait.id);
+            takes_part && (is_poll || is_urgent)
+        };
+        let due: Vec<&Arc<LongWait>> = waits.iter().filter(is_due).collect();
+        if due.is_empty() {
+            return BTreeSet::new();
+        }
+
+        let up_to_date = self.post(&due).await;
+        let keys = due.iter().filter_map(|wait| own.keys_to_read.get(&wait.id));
+        let keys = keys.flatten().copied().collect();
+        let others = self.board.read(keys, &own.by_key).await;
+
+        // Only the waits whose locks were read can learn anything.
+        let is_read = |wait: &&Arc<LongWait>| {
+            own.keys_to_read.contains_key(&wait.id) && others.contains_key(&wait.demand.key())
+        };
+        let informed: Vec<&Arc<LongWait>> = waits.iter().filter(is_read).collect();
+        let notices = merge(&others, &own.by_key);
+        note_requests(&due, &own, &notices);
+        let unconfirmed = self.read_queues(&informed, &notices).await;
+
+        // A vote may only rest on own facts from after the reading.
+        let own = self.plan(waits);
+        let ballot = Ballot {
+            notices: merge(&others, &own.by_key),
+            waits: informed.iter().map(|wait| (wait.id, *wait)).collect(),
+            may_conclude: &up_to_date - &own.changed,
+            unconfirmed,
+        };
+        self.vote(&ballot);
+
+        &own.changed | &self.plan(waits).changed
+    }
+
+    /// Decides which notices each wait should have now.
+    fn plan(&self, waits: &[Arc<LongWait>]) -> OwnNotices {
+        let now = self.driver.runtime().now();
+        let mut own = OwnNotices::default();
+        let mut edges = BTreeSet::new();
+
+        for wait in waits {
+            let mut report = wait.report(self.driver.client_info(), now);
+            // Many tasks may wait for one lock under one hold. The oldest speaks for them all.
+            report.notices.retain(|(key, notice)| {
+                let hold = notice.hold.as_ref().map(|hold| (hold.claim, hold.certain));
+                let demand = (notice.wants, notice.room, notice.behind, notice.certain);
+                let obstructs = notice.claim.is_some();
+                edges.len() < MAX_NOTICES && edges.insert((*key, hold, demand, obstructs))
+            });
+
+            if report.notices.is_empty() {
+                cast_vote(wait, None);
+            }
+
+            let mut keys = BTreeSet::from_iter(report.unrequested_keys);
+            keys.extend(report.notices.first().map(|(_, notice)| notice.wants));
+            if !keys.is_empty() {
+                own.keys_to_read.insert(wait.id, keys);
+            }
+
+            let to_posting = |(key, notice): &(LockKey, WaitNotice)| Posting {
+                lock: notice_lock(*key),
+                label: notice.to_label().into(),
+            };
+            let mut planned: BTreeSet<Posting> = report.notices.iter().map(to_posting).collect();
+            let mut progress = wait.progress();
+            planned.extend(progress.shown_cycle.as_ref().map(Cycle::to_posting));
+            if planned != progress.planned {
+                own.changed.insert(wait.id);
+                progress.planned = planned;
+
+                let needs_answer =
+                    |(_, notice): &(_, WaitNotice)| notice.hold.is_none() || notice.vote.is_some();
+                if report.notices.iter().any(needs_answer) {
+                    progress.urgent_until = Some(now + URGENCY_LIMIT);
+                }
+            }
+
+            for (key, notice) in report.notices {
+                own.by_key.entry(key).or_default().push(notice);
+            }
+        }
+
+        own
+    }
+
+    /// Returns the waits of which the store now has exactly the planned notices.
+    async fn post(&self, waits: &[&Arc<LongWait>]) -> BTreeSet<WaitId> {
+        let mut updates = Vec::new();
+        for wait in waits {
+            updates.push(async move { self.board.update(wait).await.then_some(wait.id) });
+        }
+
+        let updated: Vec<_> = stream::iter(updates)
+            .buffered(MAX_CONCURRENCY)
+            .collect()
+            .await;
+        updated.into_iter().flatten().collect()
+    }
+
+    /// Reads the capacity and the queue of each lock with a blocked holder, since only the lock
+    /// itself has them. Returns the waits for which that has failed.
+    async fn read_queues(&self, waits: &[&Arc<LongWait>], notices: &Notices) -> BTreeSet<WaitId> {
+        let mut by_lock: BTreeMap<&ResourceName, Vec<&LongWait>> = BTreeMap::new();
+        for wait in waits {
+            let mut found = notices[&wait.demand.key()].iter();
+            match wait.demand.queue_to_read() {
+                Some(name) if found.any(|notice| notice.hold.is_some()) => {
+                    by_lock.entry(name).or_default().push(wait);
+                }
+                _ => wait.progress().behind = None,
+            }
+        }
+
+        let mut reads = Vec::new();
+        for (name, waits) in by_lock {
+            reads.push(async move { (self.driver.inspect(name).await, waits) });
+        }
+
+        let mut unconfirmed = BTreeSet::new();
+        let mut reads = stream::iter(reads).buffered(MAX_CONCURRENCY);
+        while let Some((lock, waits)) = reads.next().await {
+            for wait in waits {
+                match &lock {
+                    Ok(lock) => wait.apply_queue(lock, &notices[&wait.demand.key()]),
+                    Err(_) => drop(unconfirmed.insert(wait.id)),
+                }
+            }
+        }
+        unconfirmed
+    }
+
+    fn vote(self: &Arc<Detector>, ballot: &Ballot<'_>) {
+        let now = self.driver.runtime().now();
+        let graph = to_graph(&ballot.notices);
+        let mut outside_knots = ballot.waits.clone();
+
+        for knot in graph.knots() {
+            let (keys, checksum) = ballot.summarize(&knot);
+            let members = knot.waits.iter().filter_map(|id| ballot.waits.get(id));
+            for wait in members.filter(|wait| !ballot.unconfirmed.contains(&wait.id)) {
+                outside_knots.remove(&wait.id);
+                let vote = Vote {
+                    checksum,
+                    keys: keys.clone(),
+                    cast_at: now,
+                };
+                cast_vote(wait, Some(vote));
+            }
+
+            if ballot.is_agreed(&knot, &keys, checksum) {
+                self.conclude(ballot, &graph, &knot, checksum);
+            }
+        }
+
+        outside_knots
+            .values()
+            .for_each(|wait| cast_vote(wait, None));
+    }
+
+    /// Acts on a knot that really exists, for those of its members that are this client's.
+    fn conclude(
+        self: &Arc<Detector>,
+        ballot: &Ballot<'_>,
+        graph: &WaitGraph,
+        knot: &Knot,
+        id: u64,
+    ) {
+        let now = self.driver.runtime().now();
+        let victim = graph.victim(knot);
+        let cycle_of = |wait: &LongWait| {
+            let edges = graph.cycle(knot, wait.id);
+            Cycle::new(id, knot.is_certain, &edges, &ballot.notices)
+        };
+
+        for wait in knot.waits.iter().filter_map(|id| ballot.waits.get(id)) {
+            let mut progress = wait.progress();
+            let is_chosen = victim == Some(wait.id);
+            if knot.is_certain {
+                if is_chosen && !std::mem::replace(&mut progress.is_victim, true) {
+                    self.fail(Arc::clone(wait), cycle_of(wait));
+                }
+                continue;
+            }
+
+            if !has_lasted(progress.vote.as_ref(), now) {
+                continue;
+            }
+            if !std::mem::replace(&mut progress.has_warned, true) {
+                wait.send(WaitEvent::Warning(cycle_of(wait).to_warning()));
+            }
+            if is_chosen && progress.shown_cycle.is_none() {
+                progress.shown_cycle = Some(cycle_of(wait));
+            }
+        }
+    }
+
+    fn fail(self: &Arc<Detector>, wait: Arc<LongWait>, cycle: Cycle) {
+        let detector = Arc::clone(self);
+        self.driver.runtime().spawn(async move {
+            detector.board.announce_victim(&cycle).await;
+            wait.send(WaitEvent::Deadlock(cycle.to_error(wait.demand.name())));
+        });
+    }
+}
+
+/// What one round has found out.
+struct Ballot<'w> {
+    /// All notices under the keys that were read.
+    notices: Notices,
+    /// This client's waits for those keys.
+    waits: BTreeMap<WaitId, &'w Arc<LongWait>>,
+    /// Those whose present notices, and no others, were in the store before the reading.
+    may_conclude: BTreeSet<WaitId>,
+    /// Those whose place in the queue is unknown.
+    unconfirmed: BTreeSet<WaitId>,
+}
+
+impl Ballot<'_> {
+    /// Returns the keys that the members of a knot wait for, and the knot's checksum.
+    fn summarize(&self, knot: &Knot) -> (BTreeSet<LockKey>, u64) {
+        let members = self.notices_of(knot);
+        let keys: BTreeSet<LockKey> = members.map(|(_, notice)| notice.wants).collect();
+
+        let shared = self.notices_of(knot).filter(|(key, _)| keys.contains(key));
+        let checksum = vote_for(shared);
+        (keys, checksum)
+    }
+
+    fn is_agreed(&self, knot: &Knot, keys: &BTreeSet<LockKey>, checksum: u64) -> bool {
+        let has_voted = |wait: &LongWait| {
+            let progress = wait.progress();
+            (progress.vote.as_ref()).is_some_and(|vote| vote.checksum == checksum)
+        };
+        let own_member = |id| self.waits.get(id);
+        if knot.waits.iter().all(|id| own_member(id).is_some()) {
+            return knot
+                .waits
+                .iter()
+                .filter_map(own_member)
+                .all(|wait| has_voted(wait));
+        }
+
+        // This client's votes must have been in the store before it read the others. Two clients
+        // could otherwise each see an outdated vote of the other, and choose two victims.
+        let mut own = knot.waits.iter().filter_map(own_member);
+        let mut shared = self.notices_of(knot).filter(|(key, _)| keys.contains(key));
+        own.all(|wait| has_voted(wait) && self.may_conclude.contains(&wait.id))
+            && shared.all(|(_, notice)| notice.vote == Some(checksum) || skips_vote())
+    }
+
+    fn notices_of(&self, knot: &Knot) -> impl Iterator<Item = (LockKey, &WaitNotice)> {
+        each_notice(&self.notices).filter(|(_, notice)| knot.waits.contains(&notice.wait))
+    }
+}
+
+/// The simulator's deliberate bug.
+fn skips_vote() -> bool {
+    #[cfg(feature = "_simulation")]
+    if let Some(simulator) = crate::runtime::hooks::current() {
+        return simulator.skips_deadlock_vote();
+    }
+    false
+}
+
+fn cast_vote(wait: &LongWait, vote: Option<Vote>) {
+    let mut progress = wait.progress();
+    let checksum = |vote: &Option<Vote>| vote.as_ref().map(|vote| vote.checksum);
+
+    // A victim that voted for another knot could let that choose a second one.
+    if !progress.is_victim && checksum(&progress.vote) != checksum(&vote) {
+        progress.vote = vote;
+        progress.shown_cycle = None;
+    }
+}
+
+fn has_lasted(vote: Option<&Vote>, now: Instant) -> bool {
+    vote.is_some_and(|vote| now.since(vote.cast_at) >= LIKELY_CYCLE_DELAY)
+}
+
+/// Lets each wait post those of its shared holds that a waiter has asked about.
+fn note_requests(waits: &[&Arc<LongWait>], own: &OwnNotices, notices: &Notices) {
+    let is_requested = |key: &&LockKey| {
+        let mut found = notices.get(*key).into_iter().flatten();
+        found.any(|notice| notice.hold.is_none())
+    };
+
+    for wait in waits {
+        let keys = own.keys_to_read.get(&wait.id).into_iter().flatten();
+        let requested = keys.filter(is_requested);
+        wait.progress().requested_keys.extend(requested);
+    }
+}
+
+/// Adds this client's notices under the keys that were read.
+fn merge(others: &Notices, own: &Notices) -> Notices {
+    let mut notices = others.clone();
+    for (key, found) in &mut notices {
+        found.extend(own.get(key).into_iter().flatten().cloned());
+    }
+    notices
+}
