@@ -2,7 +2,7 @@
 
 import { InvalidRequestError, LockError, LostError } from "./errors.js";
 import { invalid, text } from "./options.js";
-import { mentions, type Database, type Transaction } from "./transaction.js";
+import { mentions, type Database, type SnapshotChecks, type Transaction } from "./transaction.js";
 
 /** The statements that create the table `leasehold_fence`. Run one once, or put it in a migration. */
 export const FENCE_TABLE: Readonly<{ postgres: string; mysql: string }> = {
@@ -47,6 +47,9 @@ const MYSQL_SNAPSHOT_CHECK = `SELECT LENGTH(CONCAT(_ascii X'6c65617365686f6c645f
   * (COALESCE((SELECT seen.token FROM leasehold_fence AS seen WHERE seen.resource = ?), 0) <> newest.token AND newest.token <= ?)
   * 9223372036854775807
 FROM leasehold_fence AS newest WHERE newest.resource = ? FOR UPDATE`;
+
+/** With `innodb_snapshot_isolation`, MariaDB rejects the check itself, with error 1020. */
+const OLD_SNAPSHOT_ERRORS = /leasehold_old_snapshot|^ER_CHECKREAD$|Code: `1020`/;
 
 const OLD_SNAPSHOT =
   "this transaction read data before the previous holder of the lock had committed, and would " +
@@ -94,23 +97,20 @@ export async function fenceTransaction(transaction: Transaction, fences: Fence[]
   );
 
   const { database } = transaction;
-  const checks = database === "mysql" ? snapshotChecks(sorted) : [];
-  const steps = [
-    ...checks.map((statement) => () => transaction.execute(statement)),
-    ...sorted.map(
-      (fence) => () =>
-        explainRejection(fence.name, transaction.write(writeStatement(database, fence))),
-    ),
-  ];
+  const checks = database === "mysql" ? snapshotChecks(sorted) : undefined;
+  const writes = sorted.map(
+    (fence) => () =>
+      explainRejection(fence.name, transaction.write(writeStatement(database, fence))),
+  );
 
   try {
-    await transaction.run(steps);
+    await transaction.run(checks, writes);
   } catch (cause) {
     // Pass our own errors on unsearched, since they quote a lock's name, which may contain any of
     // these codes. The codes are those of PostgreSQL and MySQL for a missing table. The last is
     // MySQL's error number as Prisma words it.
     if (cause instanceof LockError) throw cause;
-    if (database === "mysql" && mentions(cause, /leasehold_old_snapshot/)) {
+    if (database === "mysql" && mentions(cause, OLD_SNAPSHOT_ERRORS)) {
       throw new InvalidRequestError(OLD_SNAPSHOT, { cause });
     }
     if (!mentions(cause, /42P01|42S02|Code: `1146`/)) throw cause;
@@ -125,17 +125,63 @@ function hex(value: string): string {
   return Buffer.from(value).toString("hex");
 }
 
-/** A check takes a snapshot if there is none, so all rows are locked first. */
-function snapshotChecks(fences: Fence[]): string[] {
-  const lockRow = ({ name, token, claim }: Fence): string => {
-    const previous = token > 1n ? token - 1n : 1n;
-    const values = `X'${hex(name)}', ${String(previous)}, _ascii X'${hex(claim)}'`;
-    return MYSQL_LOCK_ROW.replace("?, ?, ?", values);
-  };
-  const check = ({ name, token }: Fence): string =>
-    MYSQL_SNAPSHOT_CHECK.replace("<= ?", `<= ${String(token)}`).replaceAll("?", `X'${hex(name)}'`);
+/**
+ * Returns the statements that fail if the transaction would miss an earlier holder's commit.
+ *
+ * A check reads, and so takes a snapshot if there is none, which would hide later commits from the
+ * caller. A rollback to a savepoint drops it, unless the transaction had used InnoDB before. It must
+ * not undo the insert of a row: MariaDB would let an earlier holder write unnoticed, and MySQL would
+ * keep a gap lock. So the existing rows are checked before the rollback, and the others after it.
+ */
+function snapshotChecks(fences: Fence[]): SnapshotChecks {
+  const rows = fences.map(rowStatements);
+  const each = (step: keyof (typeof rows)[number]): string[] => rows.map((row) => row[step]);
 
-  return [...fences.map(lockRow), ...fences.map(check)];
+  // A lock may wait for an earlier holder's commit, which the check's snapshot must include.
+  return {
+    plain: [...each("lockOrCreate"), ...each("check")],
+    withSavepoint: [
+      "SAVEPOINT leasehold_snapshot",
+      ...each("find"),
+      "ROLLBACK TO SAVEPOINT leasehold_snapshot",
+      ...each("lockFound"),
+      ...each("checkFound"),
+      "ROLLBACK TO SAVEPOINT leasehold_snapshot",
+      ...each("lockOrCreate"),
+      ...each("findCreated"),
+      // Only this can leave a snapshot: if the fence has waited for the first commit of a name.
+      ...each("checkOthers"),
+    ],
+  };
+}
+
+/** The statements cannot branch on a result, so a variable says whether the row was found. */
+function rowStatements({ name, token, claim }: Fence, index: number) {
+  const resource = `X'${hex(name)}'`;
+  const found = `@leasehold_row_${index}`;
+  const row = `FROM leasehold_fence WHERE resource = ${resource}`;
+
+  // An empty claim marks a new row. No token is below the first, so that one needs its own claim.
+  const newClaim = token > 1n ? "''" : `_ascii X'${hex(claim)}'`;
+  const newToken = token > 1n ? token - 1n : 1n;
+  const check = (condition: string): string =>
+    MYSQL_SNAPSHOT_CHECK.replace("<= ?", `<= ${String(token)}`).replaceAll(
+      "?",
+      resource + condition,
+    );
+
+  return {
+    find: `SELECT MAX(token) INTO ${found} ${row}`,
+    lockFound: `SELECT token ${row} AND ${found} IS NOT NULL FOR UPDATE`,
+    checkFound: check(` AND ${found} IS NOT NULL`),
+    lockOrCreate: MYSQL_LOCK_ROW.replace(
+      "?, ?, ?",
+      `${resource}, ${String(newToken)}, ${newClaim}`,
+    ),
+    findCreated: `SELECT IF(claim = ${newClaim}, token, ${found}) INTO ${found} ${row} FOR UPDATE`,
+    checkOthers: check(` AND ${found} IS NULL`),
+    check: check(""),
+  };
 }
 
 function writeStatement(database: Database, { name, token, claim }: Fence): string {

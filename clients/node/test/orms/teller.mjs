@@ -89,6 +89,12 @@ async function play({ scenario, names, ttl, order }) {
       );
     case "reading":
       return await underLock(fenceAfterRead);
+    case "withdrawing":
+      return await underLock((held) => fenceAfterWithdrawal(idling(held)));
+    case "interleaved":
+      return await underLock(withdrawDuringFence);
+    case "without variables":
+      return await playAroundFence(withoutVariables);
     case "unawaited":
       return await underLock(withdrawWithoutAwait);
     case "concurrent":
@@ -133,6 +139,11 @@ function withoutSavepoints(execute) {
     if (sql.includes("SAVEPOINT")) throw new Error("cannot prepare a savepoint");
     return await execute(sql);
   };
+}
+
+/** Acts like TiDB. */
+function withoutVariables(execute) {
+  return (sql) => execute(sql.replace("INTO @", "INTO INTO @"));
 }
 
 /** Withdraws before and after a fence through a driver, so that the balance shows a rollback. */
@@ -183,6 +194,23 @@ async function fenceConcurrently(lock) {
   await layer.transaction(async (handle) => {
     await Promise.all([layer.fence(lock, handle), layer.fence(lock, handle)]);
     await layer.withdraw(handle);
+  });
+}
+
+async function fenceAfterWithdrawal(lock) {
+  await layer.transaction(async (handle) => {
+    await layer.withdraw(handle);
+    await layer.fence(lock, handle);
+  });
+}
+
+/** Withdraws five times, so that some of these statements are sent while the fence runs. */
+async function withdrawDuringFence(lock) {
+  await layer.transaction(async (handle) => {
+    const withdrawAll = async () => {
+      for (let count = 0; count < 5; count++) await layer.withdraw(handle);
+    };
+    await Promise.all([layer.fence(lock, handle), withdrawAll()]);
   });
 }
 
