@@ -45,17 +45,6 @@ ON DUPLICATE KEY UPDATE
     LENGTH(CONCAT(_ascii X'615f6e657765725f686f6c6465725f6861735f7772697474656e', token))
       * 9223372036854775807),
   claim = VALUES(claim)`
-
-	// This locks a row without changing it. A new row gets the token before the writer's.
-	mysqlLockRow = `INSERT INTO leasehold_fence (resource, token, claim) VALUES (?, ?, ?)
-ON DUPLICATE KEY UPDATE token = token`
-
-	// This overflows if the transaction's snapshot, which the inner query reads, lacks the commit of an
-	// earlier holder. The error then quotes "leasehold_old_snapshot". A stale holder passes.
-	mysqlSnapshotCheck = `SELECT LENGTH(CONCAT(_ascii X'6c65617365686f6c645f6f6c645f736e617073686f74', newest.token))
-  * (COALESCE((SELECT seen.token FROM leasehold_fence AS seen WHERE seen.resource = ?), 0) <> newest.token AND newest.token <= ?)
-  * 9223372036854775807
-FROM leasehold_fence AS newest WHERE newest.resource = ? FOR UPDATE`
 )
 
 // A Tx is a transaction of [database/sql], or of a library that wraps it.
@@ -87,6 +76,8 @@ func (h *Hold) FencePostgres(ctx context.Context, tx Tx) error {
 
 // FenceMySQL is [Hold.FencePostgres] for MySQL and MariaDB. It also returns [ErrInvalid] if the
 // transaction has read before the previous holder's commit: retry in a new transaction then.
+//
+// It rolls back to a savepoint of its own, so no other goroutine may use the transaction meanwhile.
 func (h *Hold) FenceMySQL(ctx context.Context, tx Tx) error {
 	return h.fence(MySQL, withContext(ctx, tx.ExecContext))
 }
@@ -132,7 +123,8 @@ func (h *Hold) fence(database Database, exec ExecFunc) error {
 	if err := h.requireExclusive(); err != nil {
 		return err
 	}
-	if err := h.requireTransaction(database, exec); err != nil {
+	hasSavepoints, err := h.requireTransaction(database, exec)
+	if err != nil {
 		return explainMissingTable(err)
 	}
 
@@ -141,40 +133,14 @@ func (h *Hold) fence(database Database, exec ExecFunc) error {
 	tokens := h.Tokens()
 	names := slices.Sorted(maps.Keys(tokens))
 	if database == MySQL {
-		if err := h.checkSnapshot(names, tokens, exec); err != nil {
-			return err
+		if err := h.checkSnapshot(names, tokens, hasSavepoints, exec); err != nil {
+			return explainSnapshotError(err)
 		}
 	}
 
 	for _, name := range names {
 		if err := exec(writeStatement(database, name, tokens[name], h.claimOf(name))); err != nil {
 			return explainFenceError(name, err)
-		}
-	}
-	return nil
-}
-
-var errOldSnapshot = errorf(ErrInvalid,
-	"this transaction read data before the previous holder of the lock had committed, and would keep seeing "+
-		"that old data: roll back, and retry in a new transaction that fences before its first read")
-
-// checkSnapshot fails if a MySQL transaction would not see what an earlier holder has written. A check
-// takes a snapshot if there is none, so all rows are locked first.
-func (h *Hold) checkSnapshot(names []string, tokens map[string]uint64, exec ExecFunc) error {
-	var locks, checks []string
-	for _, name := range names {
-		values := fmt.Sprintf("X'%x', %d, _ascii X'%x'", name, max(tokens[name], 2)-1, h.claimOf(name))
-		locks = append(locks, strings.Replace(mysqlLockRow, "?, ?, ?", values, 1))
-
-		check := strings.Replace(mysqlSnapshotCheck, "<= ?", fmt.Sprintf("<= %d", tokens[name]), 1)
-		checks = append(checks, strings.ReplaceAll(check, "?", fmt.Sprintf("X'%x'", name)))
-	}
-
-	for _, statement := range slices.Concat(locks, checks) {
-		if err := exec(statement); mentions(err, "leasehold_old_snapshot") {
-			return errOldSnapshot
-		} else if err != nil {
-			return explainMissingTable(err)
 		}
 	}
 	return nil

@@ -31,15 +31,16 @@ var errNoTransaction = errorf(ErrInvalid,
 	"a fence protects only its own transaction: begin one first, and do not let an ExecFunc roll back after an error")
 
 // requireTransaction asks the server, since a statement such as MySQL's CREATE TABLE ends even a sql.Tx
-// unnoticed. Its statements change no row and take no snapshot.
-func (h *Hold) requireTransaction(database Database, exec ExecFunc) error {
+// unnoticed. Its statements change no row and take no snapshot. It also reports whether exec can set a
+// savepoint and keep it.
+func (h *Hold) requireTransaction(database Database, exec ExecFunc) (hasSavepoints bool, err error) {
 	switch database {
 	case Postgres:
-		return requirePostgresTransaction(exec)
+		return true, requirePostgresTransaction(exec)
 	case MySQL:
 		return h.requireMySQLTransaction(exec)
 	}
-	return errorf(ErrInvalid, "invalid database %q: expected %q or %q", database, Postgres, MySQL)
+	return false, errorf(ErrInvalid, "invalid database %q: expected %q or %q", database, Postgres, MySQL)
 }
 
 func requirePostgresTransaction(exec ExecFunc) error {
@@ -56,16 +57,16 @@ func requirePostgresTransaction(exec ExecFunc) error {
 	return exec("RELEASE SAVEPOINT leasehold_probe")
 }
 
-func (h *Hold) requireMySQLTransaction(exec ExecFunc) error {
+func (h *Hold) requireMySQLTransaction(exec ExecFunc) (hasSavepoints bool, err error) {
 	// A savepoint outlasts its statement only in a transaction.
 	if exec("SAVEPOINT leasehold_probe") == nil && exec("RELEASE SAVEPOINT leasehold_probe") == nil {
-		return nil
+		return true, nil
 	}
 
 	// A failure does not prove that no transaction is open. The driver may prepare its statements,
 	// which MySQL cannot do for these two, or a concurrent fence in this transaction may have
 	// released the savepoint.
-	return h.confirmMySQLTransaction(exec)
+	return false, h.confirmMySQLTransaction(exec)
 }
 
 func (h *Hold) confirmMySQLTransaction(exec ExecFunc) error {

@@ -60,6 +60,11 @@ func main() {
 	var warnings warningLog
 	log.SetOutput(io.MultiWriter(os.Stderr, &warnings))
 
+	report := func(outcome string, err error) {
+		fields := map[string]string{"outcome": outcome, "detail": fmt.Sprint(err), "warnings": warnings.String()}
+		fmt.Printf("%s\n", must(json.Marshal(fields)))
+	}
+
 	interrupts := make(chan os.Signal, 1)
 	signal.Notify(interrupts, os.Interrupt)
 
@@ -79,11 +84,14 @@ func main() {
 			}
 		}()
 
-		err := play(ctx, layer, locker{client, next})
+		idle := func() error {
+			report("idle", nil)
+			return commands.Decode(new(command))
+		}
+		err := play(ctx, layer, locker{client, next}, idle)
 		cancel()
 
-		report := map[string]string{"outcome": outcomeOf(err), "detail": fmt.Sprint(err), "warnings": warnings.String()}
-		fmt.Printf("%s\n", must(json.Marshal(report)))
+		report(outcomeOf(err), err)
 	}
 }
 
@@ -136,7 +144,8 @@ func (l locker) Do(ctx context.Context, _ string, work func(context.Context, *le
 	return hold.Do(ctx, work)
 }
 
-func play(ctx context.Context, layer layer, client locker) error {
+// play calls idle to wait for the test.
+func play(ctx context.Context, layer layer, client locker, idle func() error) error {
 	switch client.Scenario {
 	case "example":
 		return layer.example(ctx, client)
@@ -150,6 +159,21 @@ func play(ctx context.Context, layer layer, client locker) error {
 		return client.Do(ctx, "", func(ctx context.Context, hold *leasehold.Hold) error {
 			return layer.transaction(ctx, func(h handle) error { return withdrawInSavepoints(hold, h) })
 		})
+	case "idle":
+		return client.Do(ctx, "", func(ctx context.Context, hold *leasehold.Hold) error {
+			return layer.transaction(ctx, func(h handle) error { return errors.Join(h.fence(hold), idle(), h.withdraw()) })
+		})
+	case "withdrawing":
+		return client.Do(ctx, "", func(ctx context.Context, hold *leasehold.Hold) error {
+			return layer.transaction(ctx, func(h handle) error {
+				if err := errors.Join(h.withdraw(), h.fence(hold)); err != nil {
+					return err
+				}
+				return idle()
+			})
+		})
+	case "without variables":
+		return withdrawAroundFence(ctx, layer, client, withoutVariables)
 	case "reading":
 		return fenceAfterRead(ctx, layer, client)
 	case "rolling back":

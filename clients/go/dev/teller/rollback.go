@@ -67,6 +67,11 @@ func withoutSavepoints(exec leasehold.ExecFunc) leasehold.ExecFunc {
 	}
 }
 
+// withoutVariables acts like TiDB.
+func withoutVariables(exec leasehold.ExecFunc) leasehold.ExecFunc {
+	return func(statement string) error { return exec(strings.Replace(statement, "INTO @", "INTO INTO @", 1)) }
+}
+
 // A warningLog keeps what the client logs.
 type warningLog struct {
 	mu   sync.Mutex

@@ -1,0 +1,117 @@
+package leasehold
+
+// This file fails a MySQL fence if its transaction would miss an earlier holder's commit.
+//
+// That check reads, and so takes a snapshot if there is none, which would hide later commits from the
+// caller. A rollback to a savepoint drops it, unless the transaction had used InnoDB before. It must not
+// undo the insert of a row: MariaDB would let an earlier holder write unnoticed, and MySQL would keep a
+// gap lock. So the existing rows are checked before the rollback, and the others after it.
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// A test compares these statements with those of the Rust library.
+const (
+	// This locks a row without changing it. A new row gets the token before the writer's.
+	mysqlLockRow = `INSERT INTO leasehold_fence (resource, token, claim) VALUES (?, ?, ?)
+ON DUPLICATE KEY UPDATE token = token`
+
+	// This overflows if the transaction's snapshot, which the inner query reads, lacks the commit of an
+	// earlier holder. The error then quotes "leasehold_old_snapshot". A stale holder passes.
+	mysqlSnapshotCheck = `SELECT LENGTH(CONCAT(_ascii X'6c65617365686f6c645f6f6c645f736e617073686f74', newest.token))
+  * (COALESCE((SELECT seen.token FROM leasehold_fence AS seen WHERE seen.resource = ?), 0) <> newest.token AND newest.token <= ?)
+  * 9223372036854775807
+FROM leasehold_fence AS newest WHERE newest.resource = ? FOR UPDATE`
+)
+
+var errOldSnapshot = errorf(ErrInvalid,
+	"this transaction read data before the previous holder of the lock had committed, and would keep seeing "+
+		"that old data: roll back, and retry in a new transaction that fences before its first read")
+
+func (h *Hold) checkSnapshot(names []string, tokens map[string]uint64, hasSavepoints bool, exec ExecFunc) error {
+	var steps snapshotSteps
+	for _, name := range names {
+		steps.add(name, tokens[name], h.claimOf(name))
+	}
+
+	if hasSavepoints {
+		// TiDB and Vitess have no SELECT ... INTO a variable.
+		err := execAll(exec, steps.withSavepoint())
+		if !mentions(err, "Error 1064", "Error 1235", "SQL syntax") {
+			return err
+		}
+
+		// The function may have rolled back after that error.
+		if _, err := h.requireMySQLTransaction(exec); err != nil {
+			return err
+		}
+	}
+	return execAll(exec, slices.Concat(steps.lockOrCreate, steps.check))
+}
+
+func execAll(exec ExecFunc, statements []string) error {
+	for _, statement := range statements {
+		if err := exec(statement); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func explainSnapshotError(err error) error {
+	// With innodb_snapshot_isolation, MariaDB rejects the check itself, with error 1020.
+	if mentions(err, "leasehold_old_snapshot", "Error 1020") {
+		return errOldSnapshot
+	}
+	return explainMissingTable(err)
+}
+
+// snapshotSteps has one statement of each step for each lock. An ExecFunc returns no rows, so a variable
+// says whether a row was found.
+type snapshotSteps struct {
+	find, lockFound, checkFound            []string
+	lockOrCreate, findCreated, checkOthers []string
+	check                                  []string
+}
+
+func (s *snapshotSteps) add(name string, token uint64, claim string) {
+	resource := fmt.Sprintf("X'%x'", name)
+	found := fmt.Sprintf("@leasehold_row_%d", len(s.find))
+	row := "FROM leasehold_fence WHERE resource = " + resource
+
+	// An empty claim marks a new row. No token is below the first, so that one needs its own claim.
+	newClaim := "''"
+	if token == 1 {
+		newClaim = fmt.Sprintf("_ascii X'%x'", claim)
+	}
+	newRow := fmt.Sprintf("%s, %d, %s", resource, max(token, 2)-1, newClaim)
+	check := strings.Replace(mysqlSnapshotCheck, "<= ?", fmt.Sprintf("<= %d", token), 1)
+
+	s.find = append(s.find, fmt.Sprintf("SELECT MAX(token) INTO %s %s", found, row))
+	s.lockFound = append(s.lockFound, fmt.Sprintf("SELECT token %s AND %s IS NOT NULL FOR UPDATE", row, found))
+	s.checkFound = append(s.checkFound, strings.ReplaceAll(check, "?", resource+" AND "+found+" IS NOT NULL"))
+
+	s.lockOrCreate = append(s.lockOrCreate, strings.Replace(mysqlLockRow, "?, ?, ?", newRow, 1))
+	s.findCreated = append(s.findCreated,
+		fmt.Sprintf("SELECT IF(claim = %s, token, %s) INTO %s %s FOR UPDATE", newClaim, found, found, row))
+	s.checkOthers = append(s.checkOthers, strings.ReplaceAll(check, "?", resource+" AND "+found+" IS NULL"))
+
+	s.check = append(s.check, strings.ReplaceAll(check, "?", resource))
+}
+
+// withSavepoint locks before it checks. A lock may wait for an earlier holder's commit, which the
+// check's snapshot must include.
+func (s *snapshotSteps) withSavepoint() []string {
+	savepoint := []string{"SAVEPOINT leasehold_snapshot"}
+	rollback := []string{"ROLLBACK TO SAVEPOINT leasehold_snapshot"}
+
+	return slices.Concat(
+		savepoint, s.find, rollback,
+		s.lockFound, s.checkFound, rollback,
+		// Only this check can leave a snapshot: if the fence has waited for the first commit of a name.
+		s.lockOrCreate, s.findCreated, s.checkOthers,
+	)
+}
