@@ -83,10 +83,10 @@ impl HolderLookups {
 /// Says who holds a lock, as far as that is known.
 pub fn holder_phrase(lock: Option<&Inspection>, is_held_by_caller: bool) -> Option<String> {
     let holders = lock.map_or(&[][..], |lock| &lock.holders);
-    let holder = if is_held_by_caller {
-        "this process".to_owned()
-    } else {
-        client_text(holders.first()?)
+    let holder = match holders {
+        [only] if is_held_by_caller => format!("this process ({})", client_text(only)),
+        _ if is_held_by_caller => "this process".to_owned(),
+        _ => client_text(holders.first()?),
     };
 
     Some(match holders.len() {

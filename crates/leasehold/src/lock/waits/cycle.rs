@@ -105,10 +105,7 @@ impl Cycle {
 
     /// Returns the warning for its first wait.
     pub(super) fn to_warning(&self) -> String {
-        format!(
-            "likely deadlock: {}. If no other code releases one of these locks, the waits never end",
-            self.to_text()
-        )
+        format!("likely deadlock: {}", self.to_text())
     }
 
     fn to_text(&self) -> String {
@@ -128,7 +125,8 @@ impl Cycle {
             );
         }
 
-        text + ", which cannot release it until this call returns"
+        let verb = if self.has_victim { "cannot" } else { "may not" };
+        format!("{text}, which {verb} release it before this call returns")
     }
 }
 

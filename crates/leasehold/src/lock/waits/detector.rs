@@ -253,16 +253,19 @@ impl Detector {
     }
 
     /// Reads the capacity and the queue of each lock with a blocked holder, since only the lock
-    /// itself has them. Returns the waits for which that has failed.
+    /// itself has them. Returns the waits that need them, and for which they were not read.
     async fn read_queues(&self, waits: &[&Arc<LongWait>], notices: &Notices) -> BTreeSet<WaitId> {
         let mut by_lock: BTreeMap<&ResourceName, Vec<&LongWait>> = BTreeMap::new();
+        let mut unconfirmed = BTreeSet::new();
         for wait in waits {
             let mut found = notices[&wait.demand.key()].iter();
             match wait.demand.queue_to_read() {
                 Some(name) if found.any(|notice| notice.hold.is_some()) => {
                     by_lock.entry(name).or_default().push(wait);
                 }
-                _ => wait.progress().behind = None,
+                // This client may add a hold of its own before the vote.
+                Some(_) => drop(unconfirmed.insert(wait.id)),
+                None => wait.progress().behind = None,
             }
         }
 
@@ -271,7 +274,6 @@ impl Detector {
             reads.push(async move { (self.driver.inspect(name).await, waits) });
         }
 
-        let mut unconfirmed = BTreeSet::new();
         let mut reads = stream::iter(reads).buffered(MAX_CONCURRENCY);
         while let Some((lock, waits)) = reads.next().await {
             for wait in waits {
