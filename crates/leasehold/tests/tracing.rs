@@ -236,40 +236,37 @@ async fn grant_timeout_and_loss_are_child_spans_of_caller() {
     assert_eq!(ours.collect::<Vec<_>>(), expected);
 }
 
-const SELF_DEADLOCK_WARNING: &str = "WARN this task waits for a lock that it acquired before and that is still held: \
-     if no other task releases it, this wait does not end resource=\"twice\"";
-
 #[tokio::test]
-async fn waiting_for_own_lock_warns_after_one_heartbeat() {
+async fn waiting_for_own_lock_warns_of_a_likely_deadlock() {
     let client = new_client(&MemoryStore::new()).await;
-    let lock = client.mutex("twice").unwrap().ttl(Duration::from_secs(4));
-    let guard = lock.acquire().await.unwrap();
+    let lock = client.mutex("twice").unwrap();
+    let _guard = lock.acquire().await.unwrap();
     // A different task that waits for the same lock causes no warning.
-    let other = tokio::spawn({
-        let lock = client.mutex("twice").unwrap().ttl(Duration::from_secs(5));
-        async move { lock.acquire_timeout(Duration::from_secs(3)).await }
-    });
-    other.await.unwrap().unwrap();
+    let other = lock.clone();
+    tokio::spawn(async move { other.acquire().await.map(drop) });
     let warnings = || {
-        EVENTS
-            .lock()
-            .unwrap()
-            .iter()
-            .filter(|line| line.contains("acquired before"))
-            .cloned()
-            .collect::<Vec<_>>()
+        let events = EVENTS.lock().unwrap();
+        let is_ours = |line: &&String| line.contains("deadlock") && line.contains("\"twice\"");
+        events.iter().filter(is_ours).cloned().collect::<Vec<_>>()
     };
-    assert_eq!(warnings(), Vec::<String>::new());
+    let first_warning = async {
+        while warnings().is_empty() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
 
+    tokio::select! {
+        result = lock.acquire() => panic!("{result:?}"),
+        warned = tokio::time::timeout(Duration::from_secs(60), first_warning) => warned.unwrap(),
+    }
+
+    let expected =
+        "WARN likely deadlock: this call waits for \"twice\", held by this process (pid ";
     assert!(
-        lock.acquire_timeout(Duration::from_secs(3))
-            .await
-            .unwrap()
-            .is_none()
+        matches!(&warnings()[..], [warning] if warning.starts_with(expected)),
+        "{:?}",
+        warnings()
     );
-
-    assert_eq!(warnings(), [SELF_DEADLOCK_WARNING]);
-    drop(guard);
 }
 
 #[tokio::test]

@@ -82,8 +82,8 @@ pub fn of_rust_group(name: &str) -> Needs {
         "kubernetes" | "kubernetes_config" => &[&[Kubernetes]],
         "clouds" => &[&CLOUD_STORES, &[Faketime]],
 
-        "credentials" | "fallback" | "floods" | "records" | "rivals" | "slow_names" | "top"
-        | "urls" | "waiting_tasks" => &[&DEBIAN_STORES],
+        "credentials" | "deadlocks" | "fallback" | "floods" | "records" | "rivals"
+        | "slow_names" | "top" | "urls" | "waiting_tasks" => &[&DEBIAN_STORES],
         "ageing" => &[&DEBIAN_STORES, &CLOUD_STORES, &[Faketime]],
         "preferred_tls" => &[&SQL, &[Openssl, Pgbouncer]],
         "tls" => &[&DEBIAN_STORES, &[Openssl]],
@@ -107,7 +107,7 @@ pub fn of_python_file(name: &str, long: bool) -> Needs {
         "containers" => &[Redis, Node, Go, UserNamespaces],
         "containers_spring" => &[Redis, Maven, UserNamespaces],
         "credentials" => &[Redis, Openssl],
-        "shared_locks" => &[Redis, Maven, Node, Go],
+        "shared_locks" => &[Redis, Postgres, Maven, Node, Go],
         "orms" if long => &[
             Redis,
             Postgres,

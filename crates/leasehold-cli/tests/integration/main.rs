@@ -27,6 +27,7 @@ mod compatibility;
 mod cooldown_outage;
 #[cfg(feature = "_servers")]
 mod databases;
+mod deadlocks;
 mod default_file;
 mod demo;
 mod doctor;

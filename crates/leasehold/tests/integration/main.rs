@@ -26,6 +26,7 @@ mod database_errors;
 mod database_limits;
 #[cfg(feature = "_servers")]
 mod database_settings;
+mod deadlocks;
 #[cfg(feature = "_servers")]
 mod deleted_records;
 #[cfg(feature = "_servers")]

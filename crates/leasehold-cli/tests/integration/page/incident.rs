@@ -93,10 +93,10 @@ impl Scenario {
         holder
     }
 
-    /// Two runs hold one lock each, and a nested run of each waits for the other's lock.
+    /// Two runs hold one lock each, and a nested run of each waits for the other's lock. Their
+    /// timeouts keep the cycle from ending with a victim.
     fn start_deadlock(&mut self) {
-        let script =
-            r#"until [ -e go ]; do sleep 0.2; done; exec "$LEASEHOLD" run "$0" -- sleep 600"#;
+        let script = r#"until [ -e go ]; do sleep 0.2; done; exec "$LEASEHOLD" run "$0" --wait 1h -- sleep 600"#;
         for (label, first, second) in [
             ("billing-1", "account:17", "account:42"),
             ("billing-2", "account:42", "account:17"),

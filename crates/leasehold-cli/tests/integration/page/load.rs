@@ -104,8 +104,7 @@ fn busy_locks_timeline_is_redrawn_once_per_second() {
 fn deadlock_of_partly_granted_run_is_detected() {
     let env = TestEnv::new();
     let serve = env.serve(&[]);
-    let script =
-        r#"echo held; until [ -e go ]; do sleep 0.2; done; exec "$LEASEHOLD" run a -- true"#;
+    let script = r#"echo held; until [ -e go ]; do sleep 0.2; done; exec "$LEASEHOLD" run a --wait 1h -- true"#;
     let outer = env.start(
         "outer",
         &["run", "b", "--ttl", "5m", "--", "sh", "-c", script],

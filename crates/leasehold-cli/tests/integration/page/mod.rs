@@ -259,11 +259,15 @@ fn nested_runs_that_exhaust_a_pool_are_a_deadlock() {
         )
     };
 
-    let jobs = ["a", "b"].map(start);
+    let mut codes = ["a", "b"].map(start).map(|mut job| job.wait().code());
 
+    codes.sort_unstable();
+    assert_eq!(codes, [Some(0), Some(76)]);
     let mut browser = open_dashboard(&env, &serve);
-    browser.expect_within(Duration::from_secs(90), ".deadlock", &["gpu"]);
-    jobs.into_iter().for_each(terminate);
+    browser.expect_in(
+        "#events .event",
+        &["Deadlock ended gpu", "victim: true pid"],
+    );
 }
 
 #[test]

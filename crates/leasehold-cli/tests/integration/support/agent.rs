@@ -108,8 +108,24 @@ impl Connection {
     }
 
     pub fn response(&mut self, id: u64) -> Value {
+        self.next_message(|message| message["id"] == id)
+    }
+
+    /// Waits for the notification of a warning, and returns its text.
+    pub fn warning(&mut self) -> String {
+        let message = self.next_message(|message| message["warning"].is_string());
+        message["warning"].as_str().unwrap().to_owned()
+    }
+
+    /// Returns how many messages have arrived that the test has not asked for.
+    pub fn unread(&mut self) -> usize {
+        self.request("check", json!({"hold": 0}));
+        self.unread.len()
+    }
+
+    fn next_message(&mut self, is_wanted: impl Fn(&Value) -> bool) -> Value {
         loop {
-            if let Some(index) = self.unread.iter().position(|message| message["id"] == id) {
+            if let Some(index) = self.unread.iter().position(&is_wanted) {
                 return self.unread.remove(index);
             }
             let mut line = String::new();
