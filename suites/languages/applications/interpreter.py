@@ -104,7 +104,8 @@ class Interpreter:
         self._filtered: set[int] = set()
         self._written_in_bulk: set[int] = set()
 
-        self._has_row_lock = self._keeps_snapshot = False
+        self._has_row_lock = self._keeps_snapshot = self._has_own_snapshot = False
+        self._is_fencing = False
         self._is_fenced = self._has_fenced = False
         """Whether the first lock is fenced in this transaction, and whether it ever was."""
         self._is_entity_current = False
@@ -126,8 +127,11 @@ class Interpreter:
 
     def _on_statement(self, sql: str) -> None:
         self._outcome.statements += 1
-        if _ROW_LOCK.search(sql) and (self._depth or self.layer.begins_implicitly):
-            self._has_row_lock = True
+        if self._depth or self.layer.begins_implicitly:
+            if _ROW_LOCK.search(sql):
+                self._has_row_lock = True
+            elif sql.startswith("SELECT") and not self._is_fencing:
+                self._has_own_snapshot = self.layer.shop.is_mysql
         if _WRITE.match(sql) and not self._is_fenced:
             self._facts.wrote_without_fence = True
 
@@ -157,9 +161,12 @@ class Interpreter:
 
         if step.variant == "rollback":
             self._is_fenced = was_fenced
-            await self._reload_after_rollback()
         if not is_nested:
-            self._is_fenced = self._keeps_snapshot = self._has_row_lock = False
+            self._is_fenced = self._keeps_snapshot = False
+            self._has_row_lock = self._has_own_snapshot = False
+
+        if step.variant == "rollback":
+            await self._reload_after_rollback()
 
     async def _reload_after_rollback(self) -> None:
         """Load what the rollback has expired, which asyncio cannot do on demand."""
@@ -224,7 +231,9 @@ class Interpreter:
         self._facts.fenced_with_filtered_collection |= bool(managed & self._filtered)
         self._keeps_snapshot |= self._has_row_lock
 
+        self._is_fencing = True
         await self._setup.fencing(self, self._holds[-1])
+        self._is_fencing = False
 
         if self.locked[-1] == self._first_locked:
             self._is_fenced = self._has_fenced = True
@@ -309,6 +318,8 @@ class Interpreter:
 
     async def _other(self, step: Step, customer: int) -> None:
         """Let a connection without the lock commit, unless the program has read those rows."""
-        if self._setup.has_bystanders and customer not in self._seen:
+        # On MySQL, the program's first plain read has in effect read all rows.
+        has_read = customer in self._seen or self._has_own_snapshot
+        if self._setup.has_bystanders and not has_read:
             self._outcome.results.append(self.layer.shop.commit(step.variant, customer))
             self._facts.fenced_after_row_lock |= self._keeps_snapshot

@@ -29,6 +29,8 @@ WRITES = {
 
 _TABLES = ("leasehold_fence", "customer", "invoice")
 
+_RESETS_PER_VACUUM = 200
+
 _MYSQL_LOCK_TIMEOUT = 1205
 
 
@@ -47,7 +49,7 @@ class Shop:
 
         self._connection = connect(url)
         self._cursor = self._connection.cursor()
-        self._writes = 0
+        self._writes = self._resets = 0
 
         # The program stands still while this connection works, so a wait would never end.
         no_wait = "innodb_lock_wait_timeout = 0" if self.is_mysql else "lock_timeout = '1ms'"
@@ -85,6 +87,10 @@ class Shop:
             customers.append(f"({each}, 0, {each == DELETED_CUSTOMER}, {stored})")
             invoices.append(f"({each}01, {each}, 20, TRUE, FALSE)")
             invoices.append(f"({each}02, {each}, 40, FALSE, FALSE)")
+
+        self._resets += 1
+        if self._resets % _RESETS_PER_VACUUM == 0 and not self.is_mysql:
+            self._execute(f"VACUUM {', '.join(_TABLES)}")
 
         self._writes = 0
         self._execute(
