@@ -676,6 +676,37 @@ def test_python_first_fence_of_a_name_blocks_no_other_name(
     assert bank.tokens() == {"a": 1, "z": 1}
 
 
+@pytest.mark.parametrize("has_row", [False, True])
+def test_python_waits_for_the_previous_holder_after_a_write(
+    url_of: UrlOf, held: Held, has_row: bool
+) -> None:
+    bank = Bank(url_of("mariadb"))
+    bank.reset()
+    if has_row:
+        bank.record_holder(LOCK, 1)
+    statement = bank.statement(LOCK, token=2)
+
+    def pay() -> object:
+        with python_transaction(bank, "connection", "OFF") as (target, cursor):
+            cursor.execute("INSERT INTO payment VALUES (1)")
+            held.fence(*target)
+
+            cursor.execute("SELECT balance FROM account")
+            return cursor.fetchone()
+
+    with ThreadPoolExecutor() as threads, closing(bank.connect()) as previous:
+        cursor = previous.cursor()
+        cursor.execute("BEGIN")
+        cursor.execute(statement.sql, statement.parameters)
+
+        balance = threads.submit(pay)
+        eventually(bank.has_blocked_statement)
+        cursor.execute("UPDATE account SET balance = 50")
+        cursor.execute("COMMIT")
+
+    assert balance.result() == (50,)
+
+
 def test_python_undoes_no_write_of_another_task(url_of: UrlOf, held: Held) -> None:
     bank = Bank(url_of("mariadb"))
     bank.reset()

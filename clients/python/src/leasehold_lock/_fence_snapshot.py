@@ -35,19 +35,18 @@ def check_and_drop_snapshot(
 ) -> Steps[bool]:
     """Check the rows, after the savepoint `leasehold_snapshot`. Return whether `reread` is done.
 
-    A rollback must not undo the insert of a row. MariaDB would then let an earlier holder write
-    unnoticed, and MySQL would keep a gap lock, which blocks the fences of other names. So the
-    existing rows are checked before the last rollback, and the others are created after it.
+    A rollback should not undo the insert of a row. If the transaction had used InnoDB before,
+    MariaDB would release that row's lock, and MySQL would keep a gap lock, which blocks the fences
+    of other names. New rows need no check, and so no rollback, unless there is something to reread.
     """
     rows = _rows(fences, reads_rows=reads_rows)
-    for row in rows:
-        yield from row.find()
+    can_skip_rollback = reads_rows and not reread
+    yield from _lock_or_create(rows) if can_skip_rollback else _lock_existing(rows)
 
-    # A lock may wait for an earlier holder's commit, which the check's snapshot must include.
-    yield _ROLLBACK
     found = [row for row in rows if row.token != _NULL]
-    for row in found:
-        yield from row.lock_found()
+    if not found and can_skip_rollback:
+        return False
+
     for row in found:
         yield from row.check(condition=f"{row.token} IS NOT NULL")
 
@@ -63,14 +62,34 @@ def check_and_drop_snapshot(
     return not (yield from _check_late_commits(unlocked))
 
 
+def _lock_or_create(rows: list[_Row]) -> Steps[None]:
+    for row in rows:
+        yield from row.lock_or_create()
+        yield from row.find_unchecked_token()
+
+
+def _lock_existing(rows: list[_Row]) -> Steps[None]:
+    """Lock the rows without creating any.
+
+    This reads before it waits. So a transaction that has already written keeps a snapshot from
+    before that wait, and fails the check if the previous holder was still at work.
+    """
+    for row in rows:
+        yield from row.find()
+
+    # A lock may wait for an earlier holder's commit, which the check's snapshot must include.
+    yield _ROLLBACK
+    for row in rows:
+        if row.token != _NULL:
+            yield from row.lock_found()
+
+
 def _check_late_commits(rows: list[_Row]) -> Steps[bool]:
     """Check the rows that a holder has written since. Return whether there may be any.
 
     Only here can a snapshot remain, if that holder was still at work when this one got the lock.
     """
-    for row in rows:
-        yield from row.lock_or_create()
-        yield from row.find_late_token()
+    yield from _lock_or_create(rows)
 
     late = [row for row in rows if row.token != _NULL]
     for row in late:
@@ -113,7 +132,7 @@ class _Row:
     def lock_or_create(self) -> Steps[None]:
         yield with_values(MYSQL_LOCK_ROW, "mysql", self._name, self._placeholder)
 
-    def find_late_token(self) -> Steps[None]:
+    def find_unchecked_token(self) -> Steps[None]:
         """Find the token of a locked row, unless it was checked already or the row is new."""
         is_new = f"claim = _ascii {literal('mysql', self._placeholder.claim)}"
         late = f"IF({is_new} OR token <=> {self.token}, NULL, token)"
