@@ -87,9 +87,13 @@ def check_driver(arguments: argparse.Namespace) -> int:
             else variants(scenario, full=arguments.full)
         )
 
+    def is_chosen(name: str) -> bool:
+        is_too_long = arguments.quick and "long" in SCENARIOS[name].needs
+        return arguments.rule in (None, SCENARIOS[name].rule) and not is_too_long
+
     runs = [
         Run(SCENARIOS[name], variant, Program(arguments.command))
-        for name in arguments.scenario or SCENARIOS
+        for name in arguments.scenario or filter(is_chosen, SCENARIOS)
         for variant in variants_of(SCENARIOS[name])
         for _ in range(arguments.runs)
     ]
@@ -112,7 +116,18 @@ def parse() -> argparse.Namespace:
     add("--runs", type=int, default=1, help="how often each check runs")
     add("--driver", action="store_true", help="COMMAND is a driver: run the whole suite")
     add("--full", action="store_true", help="run every combination of kind, agent and TTL")
-    add("--quick", action="store_true", help="run one variant of each scenario instead of three")
+    add(
+        "--quick",
+        action="store_true",
+        help="run one variant of each short scenario instead of three",
+    )
+    add(
+        "--rule",
+        type=int,
+        choices={each.rule for each in SCENARIOS.values()},
+        metavar="N",
+        help="run only this rule's scenarios",
+    )
     add(
         "--scenario",
         "--scene",
@@ -125,8 +140,10 @@ def parse() -> argparse.Namespace:
     add("--jobs", type=int, default=MOST_RUNNING, help="how many scenarios run at once")
     add("command", nargs="+", metavar="COMMAND", help="the holder or the driver")
     arguments = parser.parse_args()
-    if (arguments.full or arguments.scenario or arguments.store) and not arguments.driver:
-        parser.error("--full, --scenario and --store need --driver")
+    if (
+        arguments.full or arguments.rule or arguments.scenario or arguments.store
+    ) and not arguments.driver:
+        parser.error("--full, --rule, --scenario and --store need --driver")
     if arguments.quick and (arguments.full or not arguments.driver):
         parser.error("--quick needs --driver, and cannot be combined with --full")
     if not re.fullmatch(r"sqlite|redis://127\.0\.0\.1:[1-9]\d{0,4}", arguments.store or "sqlite"):

@@ -18,6 +18,9 @@ from .verdicts import LIMIT, Message, expect, within
 FEATURES = ("cancel", "close", "exceptions", "fork", "gc", "pools", "signal", "silence")
 """What a driver may declare that it cannot do."""
 
+CERTAINTIES = ("certain", "late", "likely", "unrelated")
+"""How sure a client may be that a wait blocks a hold."""
+
 POLL = 0.25
 """Seconds between two looks at a hold."""
 
@@ -46,6 +49,8 @@ class Driver:
         assert process.stdin
         self.pid = process.pid
         self.cannot: list[str] = []
+        self.ways: dict[str, str] = {}
+        """The certainty of each way to wait inside of a hold. The first is the usual one."""
         self.losses: dict[int, Message] = {}
         self.warnings: list[str] = []
         """What the client has logged."""
@@ -63,6 +68,10 @@ class Driver:
         self.cannot = answer.get("cannot", [])
         unknown = sorted(set(self.cannot) - set(FEATURES))
         expect(not unknown, f"the driver names unknown features: {unknown}")
+
+        self.ways = answer.get("ways", {})
+        unknown = sorted(set(self.ways.values()) - set(CERTAINTIES))
+        expect(not unknown, f"the driver names unknown certainties: {unknown}")
 
     async def ask(self, verb: str, limit: float = LIMIT, **fields: object) -> Message:
         """Send a command, and wait for its answer."""

@@ -96,6 +96,8 @@ class Connection:
                 message = json.loads(line)
                 if hold := self.holds.get(message.get("lost")):
                     hold.lose(message["why"])
+                elif "warning" in message and not bug("drops_warnings"):
+                    say(warning=message["warning"])
                 elif request := self._asked.pop(message.get("id"), None):
                     request.answer = message
                     if request.on_answer:
@@ -252,6 +254,11 @@ class Hold:
         return str(result(request)["ticket"])
 
 
+def names(fields: Message) -> list[str]:
+    """Return the names of the locks that an `acquire` asks for."""
+    return fields.get("names") or [fields["name"]]
+
+
 def result(request: Request) -> Message:
     """Wait for the answer to a request, and raise its error."""
     request.done.wait()
@@ -281,7 +288,7 @@ class Client:
             except OSError as error:
                 raise Refusal("unavailable", str(error)) from error
             name = {} if bug("names_no_program") else {"program": os.path.basename(__file__)}
-            hello = connection.ask("hello", {"version": 2, "url": self._url, **name})
+            hello = connection.ask("hello", {"version": 2, "url": self._url, "waits": True, **name})
             hello.done.wait()
             if "error" in hello.answer:
                 connection.close()
@@ -289,18 +296,21 @@ class Client:
             self.connection, connection.instance = connection, hello.answer.get("instance", "")
             return connection
 
-    def acquire(self, fields: Message, cancelled: threading.Event) -> Hold:
-        """Wait for a lock. `fields` are those of the agent's `acquire`."""
-        if len(fields["name"]) > 512 or not fields["name"].isprintable():
+    def acquire(self, fields: Message, cancelled: threading.Event, report: Message) -> Hold:
+        """Wait for a lock. `fields` are those of the agent's `acquire`, `report` of `waiting`."""
+        if any(len(name) > 512 or not name.isprintable() for name in names(fields)):
             raise Refusal("invalid", "the agent might be unable to read this name")
         give_up = now() + fields.get("wait_ms", float("inf")) / 1000
         while True:
             if "wait_ms" in fields and not bug("timeout_starts_again"):
                 fields = fields | {"wait_ms": int(max(give_up - now(), 0) * 1000)}
             try:
-                hold = self._attempt(fields, cancelled)
+                hold = self._attempt(fields, cancelled, report)
             except Refusal as refusal:
                 if refusal.args[0] == "lost" and not bug("reports_lost_grant"):
+                    continue
+                if refusal.args[0] == "under_run":
+                    fields = fields | {"main_thread": False}  # each command has its own thread
                     continue
                 if refusal.args[0] != "unavailable" or now() > give_up:
                     raise
@@ -318,7 +328,7 @@ class Client:
             with suppress(Refusal):
                 hold.release()
 
-    def _attempt(self, fields: Message, cancelled: threading.Event) -> Hold:
+    def _attempt(self, fields: Message, cancelled: threading.Event, report: Message) -> Hold:
         connection = self.connect()
         if bug("needs_the_store"):
             probe = connection.ask("inspect", {"name": fields["name"]})
@@ -327,25 +337,59 @@ class Client:
             fields = fields | {"wait_ms": 0}
         if bug("lock_delay_by_default"):
             fields = fields | {"lock_delay_ms": 30_000}
+        if bug("times_out_by_itself") and "wait_ms" in fields:
+            fields = fields.copy()
+            threading.Timer(fields.pop("wait_ms") / 1000, cancelled.set).start()
+
         request = connection.ask("acquire", fields)
+        is_long = fields.get("wait_ms", float("inf")) > 30_000 or bug("reports_short_timeout")
+        self._wait(connection, request, cancelled, report if is_long else None)
+
+        if request.answer.get("code") == "under_run" and not bug("under_run_is_an_error"):
+            raise Refusal("under_run", "")
+        if error := request.answer.get("error"):
+            if bug("error_closes_connection"):
+                connection.close()
+            raise Refusal("invalid" if error == "config" else error, request.answer["message"])
+        if "busy" in request.answer and not bug("never_waits"):
+            why = "" if bug("busy_without_why") else request.answer.get("why", "")
+            message = f"{request.answer.get('name', names(fields)[0])} is busy: {why}"
+            raise Refusal("unavailable" if bug("busy_is_unavailable") else "busy", message)
+        if "members" in fields and "member" not in request.answer and not bug("accepts_any_grant"):
+            if not bug("keeps_refused_grant"):
+                connection.ask("release", {"hold": request.id})
+            raise Refusal("unsupported", "the grant names no member")
+        return self._hold(connection, request, fields)
+
+    def _wait(
+        self,
+        connection: Connection,
+        request: Request,
+        cancelled: threading.Event,
+        report: Message | None,
+    ) -> None:
+        """Wait for the answer to an `acquire`, and send `report` after a second."""
+
+        def on_answer(reported: Request) -> None:
+            if "error" in reported.answer and bug("rejected_report_is_fatal"):
+                connection.close()
+
+        reports = [] if report is None else [(0 if bug("reports_at_once") else 1, report)]
+        if report and bug("handle_becomes_certain"):
+            holds = [each | {"certain": True} for each in report.get("holds", [])]
+            reports.append((30, report | {"holds": holds}))
+
         while not request.done.wait(0.1):
+            if reports and now() > request.sent + reports[0][0]:
+                fields = {"wait": request.id, "certain": True, **reports.pop(0)[1]}
+                connection.ask("waiting", fields, on_answer)
+
             if cancelled.is_set():
                 if bug("cancel_closes_connection"):
                     connection.close()
                 elif not bug("cancel_sends_no_release"):
                     connection.ask("release", {"hold": request.id})
                 raise Refusal("cancelled", "")
-        if error := request.answer.get("error"):
-            if bug("error_closes_connection"):
-                connection.close()
-            raise Refusal("invalid" if error == "config" else error, request.answer["message"])
-        if "busy" in request.answer and not bug("never_waits"):
-            raise Refusal("unavailable" if bug("busy_is_unavailable") else "busy", "")
-        if "members" in fields and "member" not in request.answer and not bug("accepts_any_grant"):
-            if not bug("keeps_refused_grant"):
-                connection.ask("release", {"hold": request.id})
-            raise Refusal("unsupported", "the grant names no member")
-        return self._hold(connection, request, fields)
 
     def resume(self, fields: Message) -> Hold:
         """Take over a detached lock. `fields` are those of the agent's `resume`."""
@@ -366,7 +410,7 @@ class Client:
 
     def _hold(self, connection: Connection, grant: Request, options: Message) -> Hold:
         hold = Hold(self, connection, grant, options.get("ttl_ms", 30_000) / 1000)
-        hold.name = options["name"]
+        hold.name = names(options)[0]
         if "members" in options and not bug("named_after_the_pool"):
             hold.name += f":{hold.member}"
         claimed = options["name"] if bug("frees_the_pool") else hold.name
@@ -381,6 +425,7 @@ class Driver:
     def __init__(self) -> None:
         self._holds: dict[int, Hold] = {}
         self._cancelled: dict[int, threading.Event] = {}
+        self._ways: dict[int, str] = {}
 
     def perform(self, command: Message) -> None:
         """Perform a command, and print its answer."""
@@ -389,23 +434,22 @@ class Driver:
         except Refusal as refusal:
             kind, reason = refusal.args
             is_hidden = kind == "unavailable" and bug("unavailable_is_busy")
-            answer = {"result": "busy" if is_hidden else kind, "reason": reason}
+            is_hidden = is_hidden or (kind == "deadlock" and bug("deadlock_is_busy"))
+            answer = {"result": "busy" if is_hidden else kind, "reason": reason, "message": reason}
         say(id=command["id"], **answer)
 
-    def _connect(self, command: Message) -> None:
+    def _connect(self, command: Message) -> Message:
         self._url = command["url"]
         self._client = Client(self._url)
+        return {"result": "ok", "ways": {"block": "certain", "handle": "likely"}}
 
     def _acquire(self, command: Message) -> Message:
         number = command["id"]
-        fields = {key: command[key] for key in command if key == "name" or key.endswith("_ms")}
-        if command["kind"] == "semaphore":
-            fields["permits"] = [1, command["capacity"]]
-        if command["kind"] == "pool":
-            fields["members"] = command["members"]
+        is_standby = command["kind"] == "election" and not bug("candidate_is_no_standby")
         is_apart = command.get("forget") or (command.get("new_client") and bug("agent_per_client"))
         client = Client(self._url) if is_apart else self._client
-        hold = client.acquire(fields, self._cancelled.setdefault(number, threading.Event()))
+        cancelled = self._cancelled.setdefault(number, threading.Event())
+        hold = client.acquire(lock_fields(command), cancelled, {"standby": is_standby})
         answer = granted(hold)
         if command.get("forget"):
             gc.collect()
@@ -416,6 +460,21 @@ class Driver:
         if command.get("signal") or bug("refreshes_despite_silence"):
             spawn(hold.refresh, lambda reason: say(lost=number))
         return answer
+
+    def _nest(self, command: Message) -> Message:
+        self._ways[command["id"]] = command["way"]
+        return self._acquire(command | {"signal": True})
+
+    def _enter(self, command: Message) -> None:
+        outer = self._holds[command["hold"]]
+        # Any thread may release a handle, but a block cannot end while its thread waits.
+        is_certain = self._ways[command["hold"]] == "block" or bug("handle_is_certain")
+        report = {"holds": [{"name": outer.name, "token": outer.token, "certain": is_certain}]}
+        try:
+            self._client.acquire(lock_fields(command), threading.Event(), report).release()
+        finally:
+            if not outer.reason:
+                outer.release()
 
     def _detach(self, command: Message) -> Message:
         ticket = self._holds[command["hold"]].detach(command["ttl_ms"])
@@ -470,6 +529,17 @@ class Driver:
             os.write(writing, json.dumps(answer).encode())
         finally:
             os._exit(0)
+
+
+def lock_fields(command: Message) -> Message:
+    """Return the fields of the agent's `acquire` for the lock that a command describes."""
+    copied = ("name", "names", "members")
+    fields = {key: command[key] for key in command if key in copied or key.endswith("_ms")}
+    if command["kind"] == "semaphore":
+        fields["permits"] = [1, command["capacity"]]
+    if command["kind"] in ("read", "write"):
+        fields["shared"] = command["kind"] == "read"
+    return fields
 
 
 def granted(hold: Hold) -> Message:

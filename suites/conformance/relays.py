@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from .processes import system
-from .verdicts import Message
+from .verdicts import Message, until
 
 
 class Relay:
@@ -100,6 +100,8 @@ class Exchange:
     seen: float
     """When the tap read the request. The client sent it earlier."""
     answer: Message | None = None
+    wait: Exchange | None = None
+    """The `acquire` that a `waiting` is about."""
 
 
 class Tap(Relay):
@@ -113,6 +115,10 @@ class Tap(Relay):
         """So many grants are released, and reported as lost instead, as an agent may do."""
         self.drops_members = False
         """If set, the agent gets each request without its field `members`."""
+        self.unknown_verbs: tuple[str, ...] = ()
+        """The agent rejects these requests, as an older one does."""
+        self.is_under_run = False
+        """If set, an `acquire` without `main_thread` gets the code `under_run`."""
         self._agent = agent
         self._exchanges: list[Exchange] = []
         self._verbs: tuple[str, ...] = ()
@@ -159,7 +165,7 @@ class Tap(Relay):
         self._clients.append(writer)
 
         async def requests() -> None:
-            await self._requests(reader, agent, asked)
+            await self._requests(reader, writer, agent, asked)
             # After `cut`, never return: that would close the connection to the agent too.
             if writer not in self._clients:
                 await asyncio.Event().wait()
@@ -167,16 +173,40 @@ class Tap(Relay):
         await _both_ways(agent, requests(), self._answers(answers, writer, agent, asked))
 
     async def _requests(
-        self, reader: StreamReader, agent: StreamWriter, asked: dict[int, Exchange]
+        self,
+        reader: StreamReader,
+        writer: StreamWriter,
+        agent: StreamWriter,
+        asked: dict[int, Exchange],
     ) -> None:
         while line := await reader.readline():
             with suppress(ValueError, KeyError, TypeError):  # the agent refuses such a line
                 exchange = Exchange(json.loads(line), time.time())
+                exchange.wait = asked.get(exchange.request.get("wait", 0))
                 asked[exchange.request["id"]] = exchange
                 self._exchanges.append(exchange)
                 if self.drops_members and "members" in exchange.request:
                     line = _line({k: v for k, v in exchange.request.items() if k != "members"})
+                if exchange.request["do"] in self.unknown_verbs:
+                    line = _line(exchange.request | {"do": "unknown"})
+                if self._is_for_own_run(exchange.request):
+                    await self._refuse(exchange, asked, writer)
+                    continue
             agent.write(line)
+
+    def _is_for_own_run(self, request: Message) -> bool:
+        return self.is_under_run and request["do"] == "acquire" and "main_thread" not in request
+
+    async def _refuse(
+        self, exchange: Exchange, asked: dict[int, Exchange], writer: StreamWriter
+    ) -> None:
+        # A client may send its first request before it has the answer to `hello`.
+        hello = next(iter(asked.values()))
+        await until(lambda: hello.answer, "the agent did not answer")
+
+        error = {"error": "config", "code": "under_run", "message": "the lock is that of a run"}
+        exchange.answer = {"id": exchange.request["id"], **error}
+        writer.write(_line(exchange.answer))
 
     async def _answers(
         self,

@@ -20,16 +20,20 @@ class Rival:
         self._kind = {"permits": [capacity, capacity]} if capacity > 1 else {}
         self._claims: list[int] = []
 
-    def request(self, name: str, wait: float | None = None) -> asyncio.Future[Message]:
+    def request(
+        self, name: str, wait: float | None = None, **options: object
+    ) -> asyncio.Future[Message]:
         """Queue for a lock, and return the future answer."""
         limit = {} if wait is None else {"wait_ms": int(wait * 1000)}
-        answer = self._agent.ask("acquire", name=name, **self._kind, **limit)
+        answer = self._agent.ask("acquire", name=name, **self._kind, **limit, **options)
         self._claims.append(self._agent.last_id)
         return answer
 
-    async def acquire(self, name: str, otherwise: str = "the lock was not free") -> Message:
+    async def acquire(
+        self, name: str, otherwise: str = "the lock was not free", **options: object
+    ) -> Message:
         """Wait for a lock that is free or about to be released."""
-        return _checked(await within(self.request(name), otherwise))
+        return _checked(await within(self.request(name, None, **options), otherwise))
 
     async def gets(self, name: str, wait: float = 3.0) -> bool:
         """Return whether the lock could be acquired within `wait` seconds.

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from . import processes
+from . import processes, waits  # noqa: F401 (`waits` adds its scenarios to the list)
 from .controls import CONTROLS
 from .scenarios import SCENARIOS, Scenario
 from .stage import AGENTS, KINDS, TTLS, Program, Shared, Stage, Variant

@@ -49,7 +49,8 @@ class Scenario:
     play: Play
     needs: tuple[str, ...]
     """Features of the driver; `tap` (which implies a socket), `gate` and the store `memory`; and
-    what restricts its variants: kinds of locks, the agent `own`, and `default_ttl`."""
+    what restricts its variants: kinds of locks, the agent `own`, and `default_ttl`. `--quick`
+    leaves out those that are `long`."""
 
 
 SCENARIOS: dict[str, Scenario] = {}

@@ -122,6 +122,13 @@ class Stage:
         if missing := [need for need in needs if need in self.driver.cannot]:
             raise Skipped(f"the driver cannot do {', '.join(missing)}")
 
+    async def another_driver(self) -> Driver:
+        """Start a second process of the client."""
+        driver = Driver(await system.start(self._program.command, self._environment, self._stack))
+        self._stack.push_async_callback(driver.channel.close)
+        await driver.connect(self._url)
+        return driver
+
     async def _kill_own_agents(self) -> None:
         if self._variant.agent == "own":
             system.kill(self.driver.pid)  # or it might start another

@@ -18,7 +18,7 @@ import threading
 import time
 import traceback
 import warnings
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Mapping
 from contextlib import AsyncExitStack, ExitStack, suppress
 from typing import Any
 
@@ -36,6 +36,7 @@ if register_at_fork:
     vars(os)["register_at_fork"] = ignore_hooks_of_the_package
 
 import leasehold_lock  # noqa: E402
+import nested_waits  # noqa: E402
 from leasehold_lock import AsyncHeld, DetachedLock, Held, Lock, Locks  # noqa: E402
 
 Message = dict[str, Any]
@@ -59,6 +60,7 @@ class Interrupted(BaseException):
 
 RESULTS: dict[type[BaseException], str] = {
     leasehold_lock.Busy: "busy",
+    leasehold_lock.Deadlock: "deadlock",
     leasehold_lock.Lost: "lost",
     leasehold_lock.Unavailable: "unavailable",
     leasehold_lock.InvalidRequest: "invalid",
@@ -73,10 +75,19 @@ def say(**message: object) -> None:
     os.write(1, json.dumps(message).encode() + b"\n")
 
 
+class Warnings(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        say(warning=record.getMessage())
+
+
 def failure(error: BaseException) -> Message:
     for kind, result in RESULTS.items():
         if isinstance(error, kind):
-            return {"result": result, "reason": getattr(error, "reason", None)}
+            return {
+                "result": result,
+                "reason": getattr(error, "reason", None),
+                "message": str(error),
+            }
     traceback.print_exception(error)
     return {"result": "error", "message": repr(error)}
 
@@ -93,7 +104,7 @@ def status(held: Held | AsyncHeld, result: str = "held", block_ms: int = 0) -> M
 
 
 def new_lock(locks: Locks, command: Message) -> Lock:
-    name = command["name"]
+    name = command.get("name", "")
     terms: Any = {term: command[key] / 1000 for key, term in OPTIONS.items() if key in command}
     if command["kind"] == "semaphore":
         return locks.semaphore(name, command["capacity"], **terms)
@@ -101,6 +112,12 @@ def new_lock(locks: Locks, command: Message) -> Lock:
         return locks.pool(name, command["members"], **terms)
     if command["kind"] == "election":
         return locks.election(name, **terms).lead()
+    if command["kind"] == "read":
+        return locks.read_lock(name, **terms)
+    if command["kind"] == "write":
+        return locks.write_lock(name, **terms)
+    if command["kind"] == "set":
+        return locks.lock_all(command["names"], **terms)
     return locks.lock(name, **terms)
 
 
@@ -127,9 +144,11 @@ class Driver:
     """What both drivers share."""
 
     cannot: tuple[str, ...] = ()
+    ways: Mapping[str, tuple[str, Callable[..., Any]]]
 
     def __init__(self) -> None:
         self.objects: dict[str, Lock] = {}
+        self.nests: dict[int, nested_waits.Nest] = {}
 
     def lock(self, command: Message) -> Lock | DetachedLock:
         if "ticket" in command:
@@ -149,7 +168,9 @@ class Driver:
     def connect(self, command: Message) -> Message:
         self.url: str = command["url"]
         self.locks: Locks = leasehold_lock.connect(self.url)
-        return {"result": "ok", "cannot": [*self.cannot, *(["fork"] if IS_WINDOWS else [])]}
+        cannot = [*self.cannot, *(["fork"] if IS_WINDOWS else [])]
+        ways = {way: certainty for way, (certainty, _) in self.ways.items()}
+        return {"result": "ok", "cannot": cannot, "ways": ways}
 
     def close(self, _: Message) -> Message:
         self.locks.close()
@@ -158,6 +179,8 @@ class Driver:
 
 class Threads(Driver):
     """Each command runs in a new thread, so a block ends in another thread than it began."""
+
+    ways = nested_waits.BLOCKING
 
     def __init__(self) -> None:
         super().__init__()
@@ -216,6 +239,18 @@ class Threads(Driver):
         ticket = self.holds[command["hold"]].detach(command["ttl_ms"] / 1000)
         return {"result": "detached", "ticket": ticket}
 
+    def nest(self, command: Message) -> Message:
+        nest = self.nests[command["id"]] = nested_waits.Nest(new_lock(self.locks, command))
+        nest.start_thread(self.ways[command["way"]][1])
+        nest.entered.result()
+        return {"result": "held"}
+
+    def enter(self, command: Message) -> Message:
+        nest = self.nests[command["hold"]]
+        nest.inner.set_result(new_lock(self.locks, command))
+        nest.ended.result()
+        return {"result": "ok"}
+
     def status(self, command: Message) -> Message:
         return status(self.holds[command["hold"]], "ok", command.get("block_ms", 0))
 
@@ -224,6 +259,10 @@ class Threads(Driver):
         return status(self.holds[command["hold"]])
 
     def release(self, command: Message) -> Message:
+        if nest := self.nests.get(command["hold"]):
+            nest.entered.result()()
+            return {"result": "released"}
+
         block = self.blocks[command["hold"]]
         with suppress(StopIteration):
             block.throw(Thrown()) if command.get("throw") else next(block)
@@ -253,6 +292,7 @@ class Tasks(Driver):
     """Each command runs in a new task. A block waits for `release`, also after its cancellation."""
 
     cannot = ("silence",)
+    ways = nested_waits.ASYNCHRONOUS
 
     def __init__(self) -> None:
         super().__init__()
@@ -294,6 +334,18 @@ class Tasks(Driver):
         ticket = await self.holds[command["hold"]].detach(command["ttl_ms"] / 1000)
         return {"result": "detached", "ticket": ticket}
 
+    async def nest(self, command: Message) -> Message:
+        nest = self.nests[command["id"]] = nested_waits.Nest(new_lock(self.locks, command))
+        nest.start_task(self.ways[command["way"]][1])
+        await asyncio.wrap_future(nest.entered)
+        return {"result": "held"}
+
+    async def enter(self, command: Message) -> Message:
+        nest = self.nests[command["hold"]]
+        nest.inner.set_result(new_lock(self.locks, command))
+        await asyncio.wrap_future(nest.ended)
+        return {"result": "ok"}
+
     async def block(self, command: Message, entered: asyncio.Future[Message]) -> None:
         number = command["id"]
         ending = self.endings[number] = asyncio.Queue()
@@ -319,6 +371,10 @@ class Tasks(Driver):
         return status(self.holds[command["hold"]])
 
     async def release(self, command: Message) -> Message:
+        if nest := self.nests.get(command["hold"]):
+            await nest.entered.result()()
+            return {"result": "released"}
+
         self.endings[command["hold"]].put_nowait(command)
         await self.blocks[command["hold"]]
         return {"result": "released"}
@@ -340,7 +396,7 @@ class Tasks(Driver):
 
 
 if __name__ == "__main__":
-    logging.getLogger("leasehold_lock").setLevel(logging.ERROR)  # most scenarios lose a lock
+    logging.getLogger("leasehold_lock").addHandler(Warnings(logging.WARNING))
     warnings.filterwarnings("ignore", "This process .* is multi-threaded")
     if "--async" in sys.argv:
         new_loop = asyncio.SelectorEventLoop if "--selector" in sys.argv else None

@@ -49,6 +49,9 @@ COMMANDS = {
     "one deadline": [*CHECK, "--", sys.executable, "-c", ONE_DEADLINE],
 }
 
+SHORT_SCENARIOS = [name for name, each in SCENARIOS.items() if "long" not in each.needs]
+SHORT_CONTROLS = [control for control in CONTROLS if control.scenario in SHORT_SCENARIOS]
+
 Case = tuple[str, str, Variant]
 """A driver's name or a bug of the reference client, a scenario, and a variant."""
 
@@ -110,22 +113,25 @@ def commands() -> Iterator[dict[str, subprocess.Popen[str]]]:
 @pytest.fixture(scope="module")
 def outcomes(commands: object) -> dict[Case, Outcome]:
     """Run all default cases, beside `commands`. They mostly wait, so they run together."""
-    cases = [case for control in CONTROLS for case in control_cases(control)]
+    cases = [case for control in SHORT_CONTROLS for case in control_cases(control)]
     cases += [
-        case for scenario in SCENARIOS for client in DRIVERS for case in cases_of(client, scenario)
+        case
+        for scenario in SHORT_SCENARIOS
+        for client in DRIVERS
+        for case in cases_of(client, scenario)
     ]
     return run_cases(cases)
 
 
 @pytest.mark.parametrize("client", DRIVERS)
-@pytest.mark.parametrize("scenario", SCENARIOS)
+@pytest.mark.parametrize("scenario", SHORT_SCENARIOS)
 def test_the_client_keeps_the_rules(
     outcomes: dict[Case, Outcome], scenario: str, client: str
 ) -> None:
     assert_passed(outcomes, cases_of(client, scenario))
 
 
-@pytest.mark.parametrize("control", CONTROLS, ids=lambda each: f"{each.scenario}-{each.bug}")
+@pytest.mark.parametrize("control", SHORT_CONTROLS, ids=lambda each: f"{each.scenario}-{each.bug}")
 def test_a_broken_client_is_caught(outcomes: dict[Case, Outcome], control: Control) -> None:
     assert_caught(outcomes, control, control_cases(control))
 
