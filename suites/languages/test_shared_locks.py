@@ -1,6 +1,6 @@
 """Two processes each of Python, Java, Node, Go, Rust and `leasehold run` share one counter.
 
-The clients also pass detached locks to each other.
+The clients also pass detached locks to each other, and deadlock with each other.
 
 The clients are their conformance drivers. While one reports the lock as held, the test adds to the
 counter for it. The Rust example adds by itself and reports its count at its exit, so it is the only
@@ -15,8 +15,8 @@ import random
 import sys
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Protocol
@@ -26,9 +26,11 @@ import pytest
 from builds import CLIENTS, build_client, run_tool
 from conformance import processes
 from conformance.driver import Driver, Hold, require
+from conformance.nesting import Nest, mutex, one_victim
 from conformance.verdicts import LIMIT
 from leasehold_lock import Locks
 from leasehold_lock._program import find_program
+from testkit.databases import postgres_server
 
 pytestmark = pytest.mark.long
 
@@ -237,5 +239,32 @@ def test_a_lock_detached_in_each_language_is_resumed_and_released_in_every_other
 
                 assert not locks.inspect(name).holders, name
                 require(await Hold(workers[source], {"ticket": ticket}).result(), "lost", name)
+
+    asyncio.run(work())
+
+
+@pytest.fixture(params=["Redis", "PostgreSQL"])
+def store(request: pytest.FixtureRequest, url: str) -> Iterator[str]:
+    with postgres_server() if request.param == "PostgreSQL" else nullcontext(url) as address:
+        yield address
+
+
+def test_a_cycle_through_three_languages_has_one_victim(
+    store: str, drivers: dict[str, list[str]]
+) -> None:
+    languages = "Python", "Java", "Go"
+    names = [f"held by {language}" for language in languages]
+
+    async def work() -> None:
+        async with AsyncExitStack() as stack:
+            cycle = [
+                await Nest.open(await start_driver(drivers[language], store, stack), mutex(name))
+                for language, name in zip(languages, names, strict=True)
+            ]
+
+            for nest, name in zip(cycle, [*names[1:], names[0]], strict=True):
+                nest.enter(mutex(name))
+
+            await one_victim(cycle, names)
 
     asyncio.run(work())
