@@ -290,6 +290,29 @@ def test_busy_names_the_holder(locks: Locks, url: str, name: str) -> None:
             assert (holder.label, holder.claim) == ("import 7", held.claim)
 
 
+def test_busy_names_the_lock_of_a_set_that_caused_the_wait(
+    locks: Locks, start: Start, name: str
+) -> None:
+    free, taken = f"{name}:1", f"{name}:9"
+    start(f"locks.lock({taken!r}, label='hung').acquire(); say('held'); time.sleep(600)").says(
+        "held"
+    )
+    eventually(lambda: all(holder.label for holder in locks.inspect(taken).holders))
+
+    def queue_behind_the_set() -> None:
+        eventually(lambda: locks.inspect(free).holders)
+        locks.lock(free, label="bystander").acquire()
+
+    with ThreadPoolExecutor(1) as pool:
+        bystander = pool.submit(queue_behind_the_set)
+        with pytest.raises(Busy, match="hung") as caught, locks.lock_all([free, taken], timeout=4):
+            pass
+        bystander.result()
+
+    assert caught.value.name == taken
+    assert [holder.label for holder in caught.value.holders] == ["hung"]
+
+
 @pytest.mark.parametrize("timeout", [BUSY_TIMEOUT, None])
 def test_a_crowd_of_waiters_shares_its_questions_to_the_store(
     locks: Locks, url: str, name: str, timeout: float | None, monkeypatch: pytest.MonkeyPatch

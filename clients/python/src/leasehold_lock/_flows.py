@@ -455,12 +455,17 @@ def busy(
     name = refusal.get("name", name)
     holders = yield from _first_holders(pool, connect, suspects)
 
-    if why:
-        error = Busy(f"the lock {name!r} was busy until the end of the wait{why}")
+    who = ", ".join(holder.describe() for holder in holders[:3]) or "others"
+    if len(holders) > 3:
+        who += f" and {len(holders) - 3} more"
+
+    if not why:
+        error = Busy(f"the lock {name!r} was held by {who} until the end of the wait")
+    elif holders and request.get("wait_ms") == 0:
+        # Without a wait, the agent has had no time to look up more than its own holds.
+        error = Busy(f"the lock {name!r} was busy{why}: {who}")
     else:
-        who = ", ".join(holder.describe() for holder in holders[:3]) or "others"
-        more = f" and {len(holders) - 3} more" if len(holders) > 3 else ""
-        error = Busy(f"the lock {name!r} was held by {who}{more} until the end of the wait")
+        error = Busy(f"the lock {name!r} was busy until the end of the wait{why}")
     error.name = name
     error.holders = holders
     return error
