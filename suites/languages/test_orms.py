@@ -957,3 +957,102 @@ def test_a_program_of_0_4_0_still_fences(language: str, url_of: UrlOf, programs:
         Bank(url).query("DROP TABLE IF EXISTS leasehold_fence")
 
     assert subprocess.run([*programs.compatibility_test(language), *urls]).returncode == 0
+
+
+def is_node_or_go_on_mysql(layer: Layer, server: str) -> bool:
+    return layer.language in ("node", "go") and server == "mariadb"
+
+
+PREPARING_LAYERS = ("drivers/mysql2-prepared", "libraries/prisma", "implicit")
+"""Oracle's MySQL cannot prepare a savepoint, so there these keep the check's snapshot."""
+
+
+@contextmanager
+def snapshot_isolation(bank: Bank, value: str) -> Iterator[None]:
+    if not bank.query("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'"):
+        if value == "ON":
+            pytest.skip("only MariaDB has innodb_snapshot_isolation")
+        yield
+        return
+
+    bank.query(f"SET GLOBAL innodb_snapshot_isolation = {value}")
+    try:
+        yield
+    finally:
+        bank.query("SET GLOBAL innodb_snapshot_isolation = DEFAULT")
+
+
+@cases(is_node_or_go_on_mysql)
+@pytest.mark.parametrize("isolation", ["OFF", "ON"])
+def test_node_and_go_check_the_snapshot_and_leave_none(
+    case: tuple[Layer, str], command: list[str], bank: Bank, url: str, isolation: str
+) -> None:
+    layer, _ = case
+    is_mariadb = "MariaDB" in bank.query("SELECT VERSION()")[0][0]
+    keeps_snapshot = layer.name in PREPARING_LAYERS and not is_mariadb
+    waiting = "SELECT 1 FROM information_schema.processlist WHERE time > 0 AND info LIKE '%_fence%'"
+
+    with snapshot_isolation(bank, isolation), closing(Teller(command, url)) as teller:
+        # The first round creates the row of the fence, and the last has a new and an old one.
+        for names in [LOCK], [LOCK], ["a", LOCK]:
+            bank.query("UPDATE account SET balance = 100")
+            assert teller.play("idle", names) == "idle", teller.detail
+            bank.query("UPDATE account SET balance = 50")
+
+            assert teller.play("go on") == "done", teller.detail
+            assert bank.balance() == (90 if keeps_snapshot else 40)
+
+        # An earlier holder commits during the fence: after the caller's first read, or before it.
+        for scenario, outcome in ("withdrawing", "invalid"), ("example", "done"):
+            for has_row in False, True:
+                bank.reset()
+                if has_row:
+                    bank.record_holder(LOCK, 1)
+                statement = bank.statement(LOCK, token=2)
+
+                with closing(bank.connect()) as previous:
+                    previous.begin()
+                    previous.cursor().execute(statement.sql, statement.parameters)
+                    teller.begin(scenario)
+                    eventually(lambda: bank.query(f"{waiting} AND id <> CONNECTION_ID()"))
+                    previous.commit()
+
+                assert teller.outcome() == outcome, teller.detail
+                assert outcome == "done" or "retry in a new transaction" in teller.detail
+
+
+@cases(lambda layer, server: layer.language == "node" and server == "mariadb")
+def test_node_undoes_no_statement_that_is_sent_during_a_fence(
+    command: list[str], bank: Bank, url: str
+) -> None:
+    with closing(Teller(command, url)) as teller:
+        for balance in 50, 0:
+            assert teller.play("interleaved") == "done", teller.detail
+            assert bank.balance() == balance
+
+
+@pytest.mark.parametrize(
+    "case", [(MYSQL2, "mariadb"), (DATABASE_SQL, "mariadb")], ids=["node", "go"]
+)
+def test_a_server_without_variables_is_fenced(command: list[str], bank: Bank, url: str) -> None:
+    with closing(Teller(command, url)) as teller:
+        assert teller.play("without variables") == "done", teller.detail
+        assert (bank.balance(), list(bank.tokens())) == (80, [LOCK])
+
+        bank.record_holder(LOCK)
+        assert teller.play("without variables") == "stale", teller.detail
+
+
+@pytest.mark.parametrize(
+    "case", [(MYSQL2, "mariadb"), (DATABASE_SQL, "mariadb")], ids=["node", "go"]
+)
+def test_a_first_fence_after_a_read_locks_no_gap(command: list[str], bank: Bank, url: str) -> None:
+    bank.query("TRUNCATE leasehold_fence")
+
+    with closing(Teller(command, url)) as teller:
+        assert teller.play("withdrawing") == "idle", teller.detail
+
+        neighbours = "INSERT INTO leasehold_fence VALUES ('a', 1, ''), ('z', 1, '')"
+        bank.query("SET innodb_lock_wait_timeout = 5", neighbours)
+
+        assert teller.play("go on") == "done", teller.detail

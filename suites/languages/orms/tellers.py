@@ -15,7 +15,10 @@ A teller reads one JSON command per line: a `scenario`, the `names` of its locks
   savepoint, or both. In Node's `nesting and restarting`, it also begins a new transaction.
 - `reading`, in Node.js and Go, reads before it fences and withdraws.
 - `unawaited`, in Node.js, writes and commits without waiting for its fence.
-- `idle`, in Node.js, is `example`, but reports `idle` after the fence, and waits for a line.
+- `idle`, in Node.js and Go, is `example`, but reports `idle` after the fence, and waits for a line.
+  `withdrawing` also withdraws before that fence.
+- `without variables`, in Node.js and Go, is like `without savepoints`, for a server such as TiDB.
+- `interleaved`, in Node.js, withdraws five times during its fence.
 
 It then reports the `outcome`: `done`, `stale`, `lost`, `invalid` or `failed`. Except in Node.js,
 SIGINT cancels the command. Except in Rust, the report has all `warnings` so far.
