@@ -71,7 +71,7 @@ type PgxTx[Result any] interface {
 //
 // Begin the transaction with [context.WithoutCancel], or a loss of the lock can cancel its commit.
 func (h *Hold) FencePostgres(ctx context.Context, tx Tx) error {
-	return h.fence(Postgres, withContext(ctx, tx.ExecContext))
+	return h.fence(Postgres, withContext(ctx, tx.ExecContext), nil)
 }
 
 // FenceMySQL is [Hold.FencePostgres] for MySQL and MariaDB. It also returns [ErrInvalid] if the
@@ -79,12 +79,18 @@ func (h *Hold) FencePostgres(ctx context.Context, tx Tx) error {
 //
 // It rolls back to a savepoint of its own, so no other goroutine may use the transaction meanwhile.
 func (h *Hold) FenceMySQL(ctx context.Context, tx Tx) error {
-	return h.fence(MySQL, withContext(ctx, tx.ExecContext))
+	return h.fence(MySQL, withContext(ctx, tx.ExecContext), func(statement string) (int64, error) {
+		result, err := tx.ExecContext(ctx, statement)
+		if err != nil || result == nil { // a test double may have no result
+			return 0, err
+		}
+		return result.RowsAffected()
+	})
 }
 
 // FencePgx is [Hold.FencePostgres] for a pgx.Tx.
 func FencePgx[Result any](ctx context.Context, hold *Hold, tx PgxTx[Result]) error {
-	return hold.fence(Postgres, withContext(ctx, tx.Exec))
+	return hold.fence(Postgres, withContext(ctx, tx.Exec), nil)
 }
 
 func withContext[Result any](ctx context.Context, exec func(context.Context, string, ...any) (Result, error)) ExecFunc {
@@ -110,7 +116,7 @@ func (h *Hold) Fence(database Database, exec ExecFunc) error {
 		err := exec(statement)
 		hasReportedError = hasReportedError || err != nil
 		return err
-	})
+	}, nil)
 
 	// An error during the check for a transaction has already shown that the function reports errors.
 	if err != nil || hasReportedError {
@@ -119,7 +125,8 @@ func (h *Hold) Fence(database Database, exec ExecFunc) error {
 	return h.requireErrorReports(database, exec)
 }
 
-func (h *Hold) fence(database Database, exec ExecFunc) error {
+// fence gets a nil count if only exec is available.
+func (h *Hold) fence(database Database, exec ExecFunc, count countFunc) error {
 	if err := h.requireExclusive(); err != nil {
 		return err
 	}
@@ -133,7 +140,7 @@ func (h *Hold) fence(database Database, exec ExecFunc) error {
 	tokens := h.Tokens()
 	names := slices.Sorted(maps.Keys(tokens))
 	if database == MySQL {
-		if err := h.checkSnapshot(names, tokens, hasSavepoints, exec); err != nil {
+		if err := h.checkSnapshot(names, tokens, hasSavepoints, exec, count); err != nil {
 			return explainSnapshotError(err)
 		}
 	}

@@ -5,7 +5,8 @@ package leasehold
 // That check reads, and so takes a snapshot if there is none, which would hide later commits from the
 // caller. A rollback to a savepoint drops it, unless the transaction had used InnoDB before. It must not
 // undo the insert of a row: MariaDB would let an earlier holder write unnoticed, and MySQL would keep a
-// gap lock. So the existing rows are checked before the rollback, and the others after it.
+// gap lock. A Tx shows which rows are new, and these need no check. An ExecFunc does not, so a plain read
+// finds the existing rows, which are checked before the rollback, and the others after it.
 
 import (
 	"fmt"
@@ -27,16 +28,29 @@ ON DUPLICATE KEY UPDATE token = token`
 FROM leasehold_fence AS newest WHERE newest.resource = ? FOR UPDATE`
 )
 
+var (
+	savepoint = []string{"SAVEPOINT leasehold_snapshot"}
+	rollback  = []string{"ROLLBACK TO SAVEPOINT leasehold_snapshot"}
+)
+
 var errOldSnapshot = errorf(ErrInvalid,
 	"this transaction read data before the previous holder of the lock had committed, and would keep seeing "+
 		"that old data: roll back, and retry in a new transaction that fences before its first read")
 
-func (h *Hold) checkSnapshot(names []string, tokens map[string]uint64, hasSavepoints bool, exec ExecFunc) error {
+// A countFunc executes a statement, and returns the number of rows that it has changed.
+type countFunc func(statement string) (int64, error)
+
+func (h *Hold) checkSnapshot(names []string, tokens map[string]uint64, hasSavepoints bool, exec ExecFunc, count countFunc) error {
 	var steps snapshotSteps
 	for _, name := range names {
 		steps.add(name, tokens[name], h.claimOf(name))
 	}
 
+	if hasSavepoints && count != nil {
+		if isDone, err := steps.lockFirst(exec, count); isDone || err != nil {
+			return err
+		}
+	}
 	if hasSavepoints {
 		// TiDB and Vitess have no SELECT ... INTO a variable.
 		err := execAll(exec, steps.withSavepoint())
@@ -74,7 +88,7 @@ func explainSnapshotError(err error) error {
 type snapshotSteps struct {
 	find, lockFound, checkFound            []string
 	lockOrCreate, findCreated, checkOthers []string
-	check                                  []string
+	claimCreated, check                    []string
 }
 
 func (s *snapshotSteps) add(name string, token uint64, claim string) {
@@ -99,15 +113,39 @@ func (s *snapshotSteps) add(name string, token uint64, claim string) {
 		fmt.Sprintf("SELECT IF(claim = %s, token, %s) INTO %s %s FOR UPDATE", newClaim, found, found, row))
 	s.checkOthers = append(s.checkOthers, strings.ReplaceAll(check, "?", resource+" AND "+found+" IS NULL"))
 
+	s.claimCreated = append(s.claimCreated,
+		fmt.Sprintf("UPDATE leasehold_fence SET claim = _ascii X'%x' WHERE resource = %s AND claim = ''", claim, resource))
 	s.check = append(s.check, strings.ReplaceAll(check, "?", resource))
+}
+
+// lockFirst reads nothing before it has waited for the earlier holders, since a transaction that has
+// written would keep that snapshot. It leaves a set of both new and existing rows to withSavepoint.
+func (s *snapshotSteps) lockFirst(exec ExecFunc, count countFunc) (isDone bool, err error) {
+	if err := execAll(exec, slices.Concat(savepoint, s.lockOrCreate)); err != nil {
+		return false, err
+	}
+
+	var created int64
+	for _, statement := range s.claimCreated {
+		changed, err := count(statement)
+		if err != nil {
+			return false, err
+		}
+		created += changed
+	}
+
+	switch int(created) {
+	case len(s.claimCreated):
+		return true, nil
+	case 0:
+		return true, execAll(exec, slices.Concat(s.check, rollback))
+	}
+	return false, execAll(exec, rollback)
 }
 
 // withSavepoint locks before it checks. A lock may wait for an earlier holder's commit, which the
 // check's snapshot must include.
 func (s *snapshotSteps) withSavepoint() []string {
-	savepoint := []string{"SAVEPOINT leasehold_snapshot"}
-	rollback := []string{"ROLLBACK TO SAVEPOINT leasehold_snapshot"}
-
 	return slices.Concat(
 		savepoint, s.find, rollback,
 		s.lockFound, s.checkFound, rollback,

@@ -152,7 +152,7 @@ func (h *Hold) resumeAfterError(database Database, exec ExecFunc) error {
 	}
 
 	// The function has rolled back, which also undid the fence.
-	if err := h.fence(database, exec); err != nil {
+	if err := h.fence(database, exec, nil); err != nil {
 		return err
 	}
 	h.client.warnOfRollback()
