@@ -7,10 +7,12 @@ import static java.util.concurrent.TimeUnit.NANOSECONDS;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import dev.leasehold.DeadlockException;
 import dev.leasehold.Hold;
 import dev.leasehold.Leasehold;
 import dev.leasehold.LeaseholdException;
 import dev.leasehold.LockLostException;
+import dev.leasehold.LockOptions;
 import dev.leasehold.testkit.RedisServer;
 import java.util.ArrayList;
 import java.util.List;
@@ -91,6 +93,16 @@ class MigrationLockTest {
     assertThat(locks.tryAcquire(name)).isEmpty();
     both.unlock();
     assertThat(both.isLocked()).isFalse();
+  }
+
+  @Test
+  void aDeadlockReachesTheCallerAndReleasesTheOldLock() throws Exception {
+    locks.withLock(
+        name,
+        LockOptions.defaults(),
+        _ -> assertThatThrownBy(both::lock).isInstanceOf(DeadlockException.class));
+
+    assertThat(oldLock.isLocked()).isFalse();
   }
 
   @Test
