@@ -41,17 +41,17 @@ func TestCompatibilityLockWithAllOptions(t *testing.T) {
 	wantError(t, second.Do(ctx, func(context.Context, *leasehold.Hold) error { return os.ErrExist }), os.ErrExist)
 }
 
-func TestCompatibilityDefaults(t *testing.T) {
+func TestCompatibilityDefaultsAndDeadlock(t *testing.T) {
 	t.Parallel()
 	defaults := leasehold.WithDefaults(leasehold.WithTimeout(0), leasehold.WithFsync())
 	client := connect(t, "memory:"+t.Name(), defaults)
 
 	err := client.Do(t.Context(), "a", func(ctx context.Context, _ *leasehold.Hold) error {
-		return errorOf(client.Lock(ctx, "a", leasehold.WithoutFsync()))
-	}, leasehold.WithoutFsync(), leasehold.WithoutTimeout())
+		wantError(t, errorOf(client.Lock(ctx, "a", leasehold.WithoutFsync())), leasehold.ErrBusy)
+		return errorOf(client.Lock(ctx, "a", leasehold.WithoutFsync(), leasehold.WithoutTimeout()))
+	}, leasehold.WithoutFsync())
 
-	wantError(t, err, leasehold.ErrBusy)
-	wantEqual(t, errors.Is(err, leasehold.ErrDeadlock), false)
+	wantError(t, err, leasehold.ErrDeadlock)
 }
 
 func TestCompatibilityOtherLockTypes(t *testing.T) {
