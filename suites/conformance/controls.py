@@ -75,7 +75,7 @@ CONTROLS = [
     Control("dead_agent_is_replaced", "never_reconnects", "after the agent died, acquire gave"),
     Control("dead_agent_is_replaced", "old_id_on_new_connection", "another hold"),
     Control("closing_leaves_no_false_hold", "close_keeps_holds", "has time left", "default"),
-    Control("busy_is_its_own_result", "busy_is_unavailable", "'unavailable', not 'busy'"),
+    Control("busy_is_its_own_result", "busy_is_unavailable", "lock gave 'unavailable'"),
     Control("unavailable_is_its_own_result", "unavailable_is_busy", "not 'unavailable'"),
     Control("loss_has_a_reason", "loss_without_reason", "gave no reason"),
     Control("release_reports_an_unnoticed_loss", "release_hides_loss", "'released', not 'lost'"),
