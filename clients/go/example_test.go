@@ -95,7 +95,7 @@ func ExampleClient_Semaphore() {
 	for range 3 {
 		hold, err := client.Semaphore(ctx, "exports", 2, leasehold.WithTimeout(100*time.Millisecond))
 		if err != nil {
-			fmt.Println(err)
+			fmt.Println("busy:", errors.Is(err, leasehold.ErrBusy))
 			break
 		}
 		defer hold.Release()
@@ -104,7 +104,7 @@ func ExampleClient_Semaphore() {
 	// Output:
 	// got a permit
 	// got a permit
-	// leasehold: the lock "exports" is busy
+	// busy: true
 }
 
 func ExampleClient_LockAll() {

@@ -8,6 +8,9 @@ import (
 // On a busy machine, the agent may need longer than users would wait.
 func init() { causeTimeout = 30 * time.Second }
 
+// WasInitializedOnMainGoroutine is what a wait in main or in an init function reports. Tests run on others.
+var WasInitializedOnMainGoroutine = isMainGoroutine()
+
 // OwnAgent returns the agent that the client has started last.
 func (c *Client) OwnAgent() *os.Process {
 	c.link.mu.Lock()

@@ -169,6 +169,10 @@ func TestTheLockOfARunIsRequestedAgainAndItsWarningLogged(t *testing.T) {
 	wantText(t, log.text.String(), "main thread: false")
 }
 
+func TestTheMainGoroutineIsRecognized(t *testing.T) {
+	wantEqual(t, leasehold.WasInitializedOnMainGoroutine, true)
+}
+
 func TestBusyNamesTheHolderAndTheLockOfASet(t *testing.T) {
 	busy := fields{"busy": true, "name": "b", "why": "held by this process"}
 	client := connect(t, "memory:", withScriptedAgent(t, func(fields) []fields { return []fields{maps.Clone(busy)} }))
