@@ -84,6 +84,8 @@ export interface LockOptions {
 
 /** @internal Returns `base` with those of `options` that are not `undefined`. */
 export function override(base: LockOptions, options: LockOptions): LockOptions {
+  if (Object.keys(base).length === 0) return object(options);
+
   let all = base;
   for (const key of Object.keys(object(options)) as (keyof LockOptions)[]) {
     if (options[key] !== undefined) all = { ...all, [key]: options[key] };
