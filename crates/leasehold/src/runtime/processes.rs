@@ -49,11 +49,15 @@ impl Process {
             .collect()
     }
 
-    /// True for a shell that sleeps until `child`, its only one, exits.
-    pub(crate) fn is_shell_waiting_for(self, child: Process) -> bool {
+    pub(crate) fn is_shell(self) -> bool {
         let arguments = self.arguments();
         let program = arguments[0].rsplit('/').next().unwrap_or_default();
-        if !SHELLS.contains(&program) {
+        SHELLS.contains(&program)
+    }
+
+    /// True for a shell that sleeps until `child`, its only one, exits.
+    pub(crate) fn is_shell_waiting_for(self, child: Process) -> bool {
+        if !self.is_shell() {
             return false;
         }
 
@@ -66,6 +70,12 @@ impl Process {
         };
         let sleeps_before = sleeps();
         is_waiting() && self.children() == [child] && is_waiting() && sleeps() == sleeps_before
+    }
+
+    /// True if it runs or waits for a core, or for a child that it is just starting.
+    pub(crate) fn is_active(self) -> bool {
+        self.status("State")
+            .is_some_and(|state| state.starts_with(['R', 'D']))
     }
 
     fn status(self, field: &str) -> Option<String> {

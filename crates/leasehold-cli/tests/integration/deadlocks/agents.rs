@@ -41,6 +41,35 @@ fn error_names_each_lock_and_holder() {
 }
 
 #[test]
+fn ring_of_twelve_clients_has_one_victim() {
+    let dir = TestDir::new();
+    let agent = start_agent(&dir);
+    let name = |index: usize| (index % 12).to_string();
+    let mut actors = Vec::from_iter((0..12).map(|index| Actor::new(&agent, &name(index))));
+    for (index, actor) in actors.iter_mut().enumerate() {
+        actor.hold(&mutex(&name(index)));
+    }
+
+    let mut ids = Vec::new();
+    for (index, actor) in actors.iter_mut().enumerate() {
+        // By then, the others only poll their neighbours.
+        if index == 11 {
+            thread::sleep(Duration::from_secs(3));
+        }
+        ids.push(actor.wait_for(&mutex(&name(index + 1)), true));
+    }
+
+    let victims = thread::scope(|scope| {
+        let waits = actors.iter_mut().zip(ids);
+        let ends = Vec::from_iter(waits.map(|(actor, id)| scope.spawn(move || actor.finish(id))));
+        ends.into_iter()
+            .filter_map(|end| end.join().unwrap())
+            .count()
+    });
+    assert_eq!(victims, 1);
+}
+
+#[test]
 fn tasks_of_one_client_have_one_victim() {
     let dir = TestDir::new();
 
@@ -176,7 +205,7 @@ fn likely_cycle_warns_each_member_until_it_is_certain() {
 
     assert!(warnings[0].starts_with("likely deadlock: this call waits for \"b\""));
     assert!(warnings[1].starts_with("likely deadlock: this call waits for \"a\""));
-    assert_eq!([one.connection.unread(), other.connection.unread()], [0, 0]);
+    assert!(one.connection.unread().is_empty() && other.connection.unread().is_empty());
 
     let certain = json!({"wait": id, "certain": true, "holds": one.holds});
     one.connection.request("waiting", certain);

@@ -91,7 +91,8 @@ impl Actor {
     fn release_all(&mut self) {
         self.holds.clear();
         for grant in std::mem::take(&mut self.grants) {
-            assert!(self.connection.release(&grant), "{grant}");
+            let was_held = self.connection.release(&grant);
+            assert!(was_held, "{grant}: {:?}", self.connection.unread());
         }
     }
 }

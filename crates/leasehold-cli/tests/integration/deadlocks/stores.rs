@@ -114,20 +114,22 @@ fn plain_wait_for_a_mutex_posts_and_reads_no_notice() {
     assert_eq!(waiter.finish(id), None);
 }
 
-/// Returns Redis's commands per second while 400 tasks of four clients each hold a lock and wait
+/// Returns Redis's commands per second while 400 tasks of 20 clients each hold a lock and wait
 /// for another. Detection learns of their holds only if `is_reported` is true.
 fn commands_per_second(is_reported: bool, locks_of: fn(usize) -> (Value, String)) -> f64 {
+    const CLIENTS: usize = 20;
     const MEASURED: Duration = Duration::from_secs(10);
 
     let server = RedisServer::start();
     let dir = TestDir::new();
     let agent = Agent::start(&dir, &server.url());
-    let mut actors = ["1", "2", "3", "4"].map(|label| Actor::new(&agent, label));
+    let mut actors: [Actor; CLIENTS] =
+        std::array::from_fn(|index| Actor::new(&agent, &index.to_string()));
     let mut holder = Actor::new(&agent, "holder");
     let (held, wanted): (Vec<Value>, Vec<String>) = (0..400).map(locks_of).unzip();
 
     for (index, request) in held.iter().enumerate() {
-        actors[index % 4].hold(request);
+        actors[index % CLIENTS].hold(request);
     }
     for name in std::collections::BTreeSet::from_iter(&wanted) {
         if held.iter().all(|request| request["name"] != **name) {
@@ -136,8 +138,8 @@ fn commands_per_second(is_reported: bool, locks_of: fn(usize) -> (Value, String)
     }
     let holds = actors.each_ref().map(|actor| actor.holds.clone());
     for (index, name) in wanted.iter().enumerate() {
-        let actor = &mut actors[index % 4];
-        let hold = &holds[index % 4][index / 4];
+        let actor = &mut actors[index % CLIENTS];
+        let hold = &holds[index % CLIENTS][index / CLIENTS];
         actor.holds = Vec::from_iter(is_reported.then(|| hold.clone()));
         actor.wait_for(&mutex(name), true);
     }

@@ -117,10 +117,10 @@ impl Connection {
         message["warning"].as_str().unwrap().to_owned()
     }
 
-    /// Returns how many messages have arrived that the test has not asked for.
-    pub fn unread(&mut self) -> usize {
+    /// Returns the messages that have arrived, and that the test has not asked for.
+    pub fn unread(&mut self) -> &[Value] {
         self.request("check", json!({"hold": 0}));
-        self.unread.len()
+        &self.unread
     }
 
     fn next_message(&mut self, is_wanted: impl Fn(&Value) -> bool) -> Value {

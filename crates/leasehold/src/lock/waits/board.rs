@@ -23,6 +23,13 @@ pub(super) const MAX_CONCURRENCY: usize = 32;
 /// How many reads in a row follow a chain of waits. This limits a cycle's number of clients.
 const MAX_DEPTH: usize = 32;
 
+/// How many of them a routine poll makes. Each client of a long chain would otherwise read all of it
+/// every second. The wait that closes a cycle searches in depth, and its vote makes the others do so.
+const POLL_DEPTH: usize = 2;
+
+/// How long all reads go in depth after a search has failed, which may have hidden a new cycle.
+const SEARCH_RETRY_LIMIT: Duration = Duration::from_secs(5);
+
 /// How many keys one round reads.
 const MAX_READS: usize = 4096;
 
@@ -38,6 +45,7 @@ const VICTIM_NOTICE_DURATION: Duration = Duration::from_secs(30);
 pub(super) struct Board {
     driver: Arc<Driver>,
     rejected_at: Mutex<Option<Instant>>,
+    failed_at: Mutex<Option<Instant>>,
 }
 
 impl Board {
@@ -45,6 +53,7 @@ impl Board {
         Board {
             driver: Arc::clone(driver),
             rejected_at: Mutex::default(),
+            failed_at: Mutex::default(),
         }
     }
 
@@ -149,11 +158,24 @@ impl Board {
     }
 
     /// Follows the chains of waits from the `wanted` keys. Returns the notices of other clients
-    /// under each key on the way. `own` are this client's.
-    pub(super) async fn read(&self, mut wanted: BTreeSet<LockKey>, own: &Notices) -> Notices {
+    /// under each key on the way. `own` are this client's. A routine poll, which is no search,
+    /// stops early unless it meets a vote.
+    pub(super) async fn read(
+        &self,
+        mut wanted: BTreeSet<LockKey>,
+        own: &Notices,
+        is_search: bool,
+    ) -> Notices {
+        let now = self.driver.runtime().now();
+        let failed_at = *self.failed_at.locked();
+        let mut is_search = is_search || failed_at > Some(now.before(SEARCH_RETRY_LIMIT));
         let mut others = Notices::new();
 
-        for _ in 0..MAX_DEPTH {
+        for depth in 0..MAX_DEPTH {
+            if depth >= POLL_DEPTH && !is_search {
+                break;
+            }
+
             // This client's own waits can be followed without a round trip.
             let mut keys = Vec::new();
             while let Some(key) = wanted.pop_first() {
@@ -169,7 +191,15 @@ impl Board {
                 .map(|key| async move { (key, self.read_key(key).await) });
             let mut reads = stream::iter(reads).buffer_unordered(MAX_CONCURRENCY);
             while let Some((key, notices)) = reads.next().await {
+                let Some(notices) = notices else {
+                    if is_search {
+                        *self.failed_at.locked() = Some(self.driver.runtime().now());
+                    }
+                    continue;
+                };
+
                 wanted.extend(notices.iter().map(|notice| notice.wants));
+                is_search |= notices.iter().any(|notice| notice.vote.is_some());
                 others.insert(key, notices);
             }
         }
@@ -177,13 +207,13 @@ impl Board {
         others
     }
 
-    async fn read_key(&self, key: LockKey) -> Vec<WaitNotice> {
+    async fn read_key(&self, key: LockKey) -> Option<Vec<WaitNotice>> {
         if !self.is_usable() {
-            return Vec::new();
+            return None;
         }
 
         let lock = self.note_rejection(self.driver.inspect(&notice_lock(key)).await);
-        let mut holders = lock.map(|lock| lock.holders).unwrap_or_default();
+        let mut holders = lock?.holders;
         // Of two notices of one wait, the newer one then comes last.
         holders.sort_by_key(|holder| holder.token);
 
@@ -192,7 +222,7 @@ impl Board {
             let label = holder.client_info()?.label.as_deref()?;
             WaitNotice::from_label(label).filter(|_| is_other && holder.state == ClaimState::Live)
         };
-        holders.iter().filter_map(parse).collect()
+        Some(holders.iter().filter_map(parse).collect())
     }
 
     fn note_rejection<T>(&self, result: Result<T, Error>) -> Option<T> {

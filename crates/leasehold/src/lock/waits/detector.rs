@@ -20,8 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// How often the notices for all waits are read.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the notices for all waits are read. A long chain of waits then costs Redis less than
+/// twice as much as their heartbeats, and three polls fit into the time in which a deadlock must end.
+const POLL_INTERVAL: Duration = Duration::from_millis(1200);
 
 /// How often the waits are checked for a change, and the notices for the urgent ones are read.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
@@ -159,10 +160,11 @@ impl Detector {
             return BTreeSet::new();
         }
 
+        let is_search = due.iter().any(|wait| wait.progress().needs_search());
         let up_to_date = self.post(&due).await;
         let keys = due.iter().filter_map(|wait| own.keys_to_read.get(&wait.id));
         let keys = keys.flatten().copied().collect();
-        let others = self.board.read(keys, &own.by_key).await;
+        let others = self.board.read(keys, &own.by_key, is_search).await;
 
         // Only the waits whose locks were read can learn anything.
         let is_read = |wait: &&Arc<LongWait>| {

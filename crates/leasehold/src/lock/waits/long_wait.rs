@@ -55,6 +55,13 @@ pub(super) struct WaitProgress {
     pub(super) urgent_until: Option<Instant>,
 }
 
+impl WaitProgress {
+    /// True if it is in a cycle, or is about to post a notice that may close one.
+    pub(super) fn needs_search(&self) -> bool {
+        self.vote.is_some() || !self.planned.iter().eq(self.posted.keys())
+    }
+}
+
 /// A notice as the store has it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Posting {

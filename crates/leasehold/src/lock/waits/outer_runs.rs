@@ -133,6 +133,13 @@ impl OuterRuns {
 }
 
 impl RunLock {
+    /// True if a shell between the process and the run is active, and so may be about to wait.
+    pub(super) fn has_active_ancestor(&self) -> bool {
+        let ancestors = self.process.ancestors();
+        let mut between = ancestors.take_while(|ancestor| *ancestor != self.keeper);
+        between.any(|ancestor| ancestor.is_shell() && ancestor.is_active())
+    }
+
     /// True if its run does nothing but wait for the process: only keepers, their runs, and shells
     /// that wait for their one child lie between. Any other program may be doing other work.
     pub(super) fn awaits_process(&self) -> bool {

@@ -7,9 +7,13 @@ use super::Waits;
 use super::caller::Caller;
 use super::cycle::{Cycle, CycleStep, describe_process};
 use super::demand::Demand;
-use super::outer_runs::{OuterHold, OuterRuns, find_in_store};
+use super::outer_runs::{OuterHold, OuterRuns, RunLock, find_in_store};
 use crate::error::{Error, ErrorKind};
 use leasehold_core::ResourceName;
+use std::time::Duration;
+
+const SHELL_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_SHELL_CHECKS: usize = 100;
 
 impl Waits {
     /// True if a run above the caller holds one of these names, so that an acquire needs
@@ -45,17 +49,15 @@ impl Waits {
         let name = demand.name();
         let client = self.driver.client_info();
         let holder = first.holder.as_ref().map_or(String::new(), |holder| {
-            format!(", {}", describe_process(holder, client))
+            format!(", for {}", describe_process(holder, client))
         });
         let cause = format!(
             "{:?} is held by the `leasehold run` that started this process{holder}",
             first.lock.name
         );
 
-        let is_awaited =
-            |hold: &OuterHold| hold.lock.outlasts_process && hold.lock.awaits_process();
         let blocks_main_thread = caller.facts().blocks_main_thread;
-        if !(blocks_main_thread && holds.iter().all(is_awaited)) {
+        if !(blocks_main_thread && self.is_awaited(&holds).await) {
             if self.detector.warnings.may_warn(name, now) {
                 caller.warn(name, format!("{cause}, so it is busy until that run ends"));
             }
@@ -76,8 +78,32 @@ impl Waits {
         };
         self.detector.board.announce_victim(&cycle).await;
 
-        let message = format!("deadlock: {cause}, which keeps it until this process exits");
+        let message = format!("deadlock: {cause}, until this process exits");
         Err(Error::new(ErrorKind::Deadlock, message).with_resource(name))
+    }
+
+    /// True if each of these holds lasts until the caller's process has exited.
+    async fn is_awaited(&self, holds: &[OuterHold]) -> bool {
+        let locks = || holds.iter().map(|hold| &hold.lock);
+        if !locks().all(|lock| lock.outlasts_process) {
+            return false;
+        }
+
+        // On a busy host, the shell that has started this process may not have begun to wait yet.
+        for _ in 0..MAX_SHELL_CHECKS {
+            let may_change = locks().any(RunLock::has_active_ancestor);
+            if locks().all(RunLock::awaits_process) {
+                return true;
+            }
+            if !may_change {
+                break;
+            }
+            self.driver
+                .runtime()
+                .sleep_anywhere(SHELL_CHECK_INTERVAL)
+                .await;
+        }
+        false
     }
 }
 
