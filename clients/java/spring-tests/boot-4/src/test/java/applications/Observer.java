@@ -147,7 +147,13 @@ final class Observer {
 
   private void noteSession(Step.Lock step, long account, boolean hasEntities) {
     hadOutdatedEntity |= hasEntities && hasUsedSharedAccount && hasOtherCommitted;
-    noteIf(hasEntities && hasFilteredOrBulkUpdated, Limit.FILTERED_OR_BULK_UPDATED_SESSION);
+
+    if (hasEntities && hasFilteredOrBulkUpdated) {
+      limits.add(Limit.FILTERED_OR_BULK_UPDATED_SESSION);
+      noteIf(
+          step.style() == Style.METHOD && transactions.isEmpty(),
+          Limit.SECOND_TRANSACTION_OF_A_METHOD);
+    }
 
     if (step.argument() != Argument.ONLY_ID) {
       boolean hasSession = ((JpaLedger) ledger).hasSession() || step.style().isTransactional();
