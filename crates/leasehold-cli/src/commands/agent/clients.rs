@@ -26,6 +26,9 @@ struct PooledClient {
     sessions: usize,
 }
 
+/// A store and a process id. A process with several labels has several clients for one store.
+type ProcessKey = (Store, Option<u32>);
+
 /// The library clients of all processes.
 pub struct ClientPool {
     /// The agent's own store, for processes that specify none.
@@ -33,8 +36,7 @@ pub struct ClientPool {
     /// True if an operator has started this agent, who may want the default file.
     is_shared: bool,
     clients: RefCell<HashMap<ClientKey, PooledClient>>,
-    /// By store and process id. A process with several labels has several clients.
-    claims: RefCell<HashMap<(Store, Option<u32>), Weak<ProcessClaims>>>,
+    claims: RefCell<HashMap<ProcessKey, Weak<ProcessClaims>>>,
 }
 
 impl ClientPool {

@@ -9,7 +9,7 @@
 use super::board::{Board, MAX_CONCURRENCY};
 use super::cycle::Cycle;
 use super::holder_warnings::HolderWarnings;
-use super::long_wait::{LongWait, Posting, Vote, WaitEvent};
+use super::long_wait::{LongWait, Posting, Vote, WaitEvent, WaitReport};
 use super::notice::{Notices, WaitNotice, each_notice, notice_lock, to_graph, vote_for};
 use crate::driver::Driver;
 use crate::runtime::Unpoisoned;
@@ -195,13 +195,17 @@ impl Detector {
         let mut edges = BTreeSet::new();
 
         for wait in waits {
-            let mut report = wait.report(self.driver.client_info(), now);
+            let mut report = WaitReport::default();
+            if edges.len() < MAX_NOTICES {
+                report = wait.report(self.driver.client_info(), now);
+            }
+
             // Many tasks may wait for one lock under one hold. The oldest speaks for them all.
             report.notices.retain(|(key, notice)| {
                 let hold = notice.hold.as_ref().map(|hold| (hold.claim, hold.certain));
                 let demand = (notice.wants, notice.room, notice.behind, notice.certain);
                 let obstructs = notice.claim.is_some();
-                edges.len() < MAX_NOTICES && edges.insert((*key, hold, demand, obstructs))
+                edges.insert((*key, hold, demand, obstructs))
             });
 
             if report.notices.is_empty() {
