@@ -74,7 +74,8 @@ fn bystanders_are_no_members() {
 
 #[test]
 fn semaphore_is_a_knot_only_without_a_spare_permit() {
-    let two_of = |capacity: u32| graph(&[(1, capacity - 1, &[(1, 1)] as &[_]); 2]);
+    let one_permit: &[(LockKey, u32)] = &[(1, 1)];
+    let two_of = |capacity: u32| graph(&[(1, capacity - 1, one_permit); 2]);
 
     assert_eq!(members(&two_of(2)), [[0, 1]]);
     assert!(two_of(3).knots().is_empty());
