@@ -101,12 +101,13 @@ groups:
           summary: "Locks were lost in the store of {{ $labels.instance }} ({{ $labels.cause }})"
           description: "The dashboard names the locks and their holders. See docs/operations/on-call.md, 'Why a lock was lost'."
       - alert: LeaseholdDeadlock
-        expr: leasehold_store_deadlocks > 0
+        # A certain deadlock has ended by itself. A likely one may be a long wait of a correct program.
+        expr: leasehold_store_deadlocks > 0 or increase(leasehold_store_deadlock_victims_total[10m]) > 0
         for: 1m
         labels:
-          severity: critical
+          severity: warning
         annotations:
-          summary: "Likely deadlock in the store of {{ $labels.instance }}"
+          summary: "Deadlock in the store of {{ $labels.instance }}"
           description: "The dashboard shows the cycle. See docs/operations/on-call.md, 'Deadlocks'."
       - alert: LeaseholdQueueLong
         # The standbys of an election wait too, but none is blocked, and its leader rarely changes.
