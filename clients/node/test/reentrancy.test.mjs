@@ -1,6 +1,7 @@
 // Re-entrant locks. A call that wrongly waits for its caller fails at the timeout.
 
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { test } from "node:test";
 import { connect } from "leasehold-lock";
 import { lossOf } from "./support.mjs";
@@ -45,6 +46,18 @@ test("calls outside each other's blocks exclude each other", async () => {
   const tokens = await Promise.all([1, 2, 3].map(() => locks.using("separate", work)));
 
   assert.equal(new Set(tokens).size, 3);
+});
+
+test("a function from a shared queue stays outside only if it is bound", async () => {
+  const enters = async () => {
+    await using held = await locks.tryAcquire("queued");
+    return held !== null;
+  };
+  const queue = [enters, AsyncLocalStorage.bind(enters)];
+
+  const entered = await locks.using("queued", () => Promise.all(queue.map((job) => job())));
+
+  assert.deepEqual(entered, [true, false]);
 });
 
 test("both calls need the option and the same client", async () => {
