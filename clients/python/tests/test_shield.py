@@ -70,6 +70,28 @@ def test_the_lock_outlasts_a_cancelled_caller(locks: Locks, name: str, kind: str
     asyncio.run(main())
 
 
+def test_nested_shields_keep_both_locks(locks: Locks, name: str) -> None:
+    async def main() -> None:
+        first, second = locks.lock(f"{name}:first"), locks.lock(f"{name}:second")
+        transaction = Transaction()
+
+        async def handle() -> None:
+            async with first as outer, second as inner:
+                await outer.shield(inner.shield(transaction.run(inner)))
+
+        task = asyncio.create_task(handle())
+        await asyncio.wait_for(transaction.has_begun.wait(), LIMIT)
+        await cancel(task)
+
+        assert await first.locked_async()
+        assert await second.locked_async()
+        await transaction.finish()
+        await assert_becomes_free(first)
+        await assert_becomes_free(second)
+
+    asyncio.run(main())
+
+
 def test_the_work_reenters_after_its_caller_was_cancelled(locks: Locks, name: str) -> None:
     async def main() -> None:
         lock, transaction = locks.lock(name, ttl=600, reentrant=True), Transaction()

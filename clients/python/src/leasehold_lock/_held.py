@@ -303,6 +303,8 @@ class AsyncHeld(BaseHeld):
         leaves its block or releases the lock meanwhile, the release follows the end of `work`.
         With `reentrant=True`, a coroutine may enter this lock again. Raise `Lost` without starting
         the coroutine if the hold is over.
+
+        It keeps no other lock. For nested blocks, write `outer.shield(inner.shield(work()))`.
         """
         if not inspect.isawaitable(work):
             raise TypeError(f"shield() takes an awaitable, such as work(), got {work!r}")
