@@ -110,13 +110,12 @@ impl WaitGraph {
     /// that a victim that retries at once is not chosen again.
     pub fn victim(&self, knot: &Knot) -> Option<WaitId> {
         let view = self.view(knot.is_certain);
-        let edges = knot
-            .waits
-            .iter()
-            .flat_map(|wait| view.edges(*wait, &knot.waits));
-        let holders: BTreeSet<(u64, WaitId)> = edges
-            .filter(|edge| edge.hold.is_some())
-            .map(|edge| (self.waits[&edge.blocker].began_at, edge.blocker))
+        let obstacles: BTreeSet<Obstacle> = view.obstacles(&knot.waits).into_values().collect();
+        let holders: BTreeSet<(u64, WaitId)> = obstacles
+            .into_iter()
+            .flat_map(|obstacle| view.blockers(obstacle, &knot.waits))
+            .filter(|(_, hold)| hold.is_some())
+            .map(|(blocker, _)| (self.waits[&blocker].began_at, blocker))
             .collect();
 
         let still_stuck = |victim: &WaitId| {
@@ -130,7 +129,8 @@ impl WaitGraph {
 
     /// Returns the shortest cycle from the wait `start` of a knot back to it.
     pub fn cycle(&self, knot: &Knot, start: WaitId) -> Vec<Edge> {
-        let reached_by = self.view(knot.is_certain).search(start, &knot.waits);
+        let view = self.view(knot.is_certain);
+        let reached_by = view.search(start, &knot.waits, &view.obstacles(&knot.waits));
 
         let mut cycle = Vec::new();
         let mut wait = start;
@@ -152,6 +152,15 @@ impl WaitGraph {
             is_certain,
         }
     }
+}
+
+/// What prevents a wait's grant. Hundreds of waits can share one, and a search follows it once.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Obstacle {
+    /// The holds of this lock leave too few permits.
+    Holds(LockKey),
+    /// This wait is ahead in the queue.
+    Ahead(WaitId),
 }
 
 /// The whole graph, or only its certain waits and holds.
@@ -232,55 +241,92 @@ impl GraphView<'_> {
 
     /// Returns `start`, and the waits that share a cycle with it.
     fn component(&self, start: WaitId, waits: &BTreeSet<WaitId>) -> BTreeSet<WaitId> {
-        let mut waiters: BTreeMap<WaitId, Vec<WaitId>> = BTreeMap::new();
-        for wait in self.search(start, waits).keys() {
-            for edge in self.edges(*wait, waits) {
-                waiters.entry(edge.blocker).or_default().push(edge.waiter);
+        let obstacles = self.obstacles(waits);
+        let mut waiters: BTreeMap<Obstacle, Vec<WaitId>> = BTreeMap::new();
+        for wait in self.search(start, waits, &obstacles).into_keys() {
+            if let Some(obstacle) = obstacles.get(&wait) {
+                waiters.entry(*obstacle).or_default().push(wait);
+            }
+        }
+        let mut caused_by: BTreeMap<WaitId, Vec<Obstacle>> = BTreeMap::new();
+        for obstacle in waiters.keys() {
+            for (blocker, _) in self.blockers(*obstacle, waits) {
+                caused_by.entry(blocker).or_default().push(*obstacle);
             }
         }
 
         let mut component = BTreeSet::from([start]);
         let mut unvisited = alloc::vec![start];
         while let Some(wait) = unvisited.pop() {
-            let found = waiters.remove(&wait).unwrap_or_default();
-            unvisited.extend(found.into_iter().filter(|wait| component.insert(*wait)));
+            for obstacle in caused_by.remove(&wait).unwrap_or_default() {
+                let found = waiters.remove(&obstacle).unwrap_or_default();
+                unvisited.extend(found.into_iter().filter(|wait| component.insert(*wait)));
+            }
         }
         component
     }
 
     /// Searches breadth first. Returns the edge by which each wait is reached from `start`.
-    fn search(&self, start: WaitId, waits: &BTreeSet<WaitId>) -> BTreeMap<WaitId, Edge> {
+    fn search(
+        &self,
+        start: WaitId,
+        waits: &BTreeSet<WaitId>,
+        obstacles: &BTreeMap<WaitId, Obstacle>,
+    ) -> BTreeMap<WaitId, Edge> {
         let mut reached_by = BTreeMap::new();
+        let mut followed = BTreeSet::new();
         let mut unvisited = VecDeque::from([start]);
-        while let Some(wait) = unvisited.pop_front() {
-            for edge in self.edges(wait, waits) {
-                reached_by.entry(edge.blocker).or_insert_with(|| {
-                    unvisited.push_back(edge.blocker);
-                    edge
+        while let Some(waiter) = unvisited.pop_front() {
+            let obstacle = obstacles.get(&waiter).copied();
+            let Some(obstacle) = obstacle.filter(|obstacle| followed.insert(*obstacle)) else {
+                continue;
+            };
+
+            for (blocker, hold) in self.blockers(obstacle, waits) {
+                reached_by.entry(blocker).or_insert_with(|| {
+                    unvisited.push_back(blocker);
+                    Edge {
+                        waiter,
+                        blocker,
+                        hold,
+                    }
                 });
             }
         }
         reached_by
     }
 
-    /// Returns the edges to those of `waits` that prevent the grant of `waiter`.
-    fn edges(&self, waiter: WaitId, waits: &BTreeSet<WaitId>) -> Vec<Edge> {
-        let wait = &self.graph.waits[&waiter];
-        let edge = |blocker, hold| Edge {
-            waiter,
-            blocker,
-            hold,
+    /// Returns the obstacle of each wait that the others hold up.
+    fn obstacles(&self, waits: &BTreeSet<WaitId>) -> BTreeMap<WaitId, Obstacle> {
+        let mut taken = BTreeMap::new();
+        let obstacle_of = |id: &WaitId| {
+            let wait = &self.graph.waits[id];
+            let taken = taken
+                .entry(wait.wants)
+                .or_insert_with(|| self.taken(wait.wants, waits));
+            if *taken > wait.room {
+                return Some((*id, Obstacle::Holds(wait.wants)));
+            }
+
+            let ahead = wait.behind.filter(|ahead| waits.contains(ahead))?;
+            Some((*id, Obstacle::Ahead(ahead)))
         };
+        waits.iter().filter_map(obstacle_of).collect()
+    }
 
-        if self.taken(wait.wants, waits) > wait.room {
-            let holds = self.holds_of(wait.wants, waits);
-            return holds
-                .map(|hold| edge(hold.wait, Some(hold.claim)))
-                .collect();
+    /// Returns those of `waits` that cause an obstacle, each with the hold that it blocks.
+    fn blockers(
+        &self,
+        obstacle: Obstacle,
+        waits: &BTreeSet<WaitId>,
+    ) -> Vec<(WaitId, Option<ClaimId>)> {
+        match obstacle {
+            Obstacle::Holds(lock) => {
+                let holds = self.holds_of(lock, waits);
+                holds.map(|hold| (hold.wait, Some(hold.claim))).collect()
+            }
+            Obstacle::Ahead(ahead) => alloc::vec![(ahead, None)],
         }
-
-        let ahead = wait.behind.filter(|ahead| waits.contains(ahead));
-        ahead.map(|ahead| edge(ahead, None)).into_iter().collect()
     }
 
     /// Returns how many permits of a lock stay taken while `waits` last.

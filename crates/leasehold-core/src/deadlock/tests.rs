@@ -81,6 +81,21 @@ fn semaphore_is_a_knot_only_without_a_spare_permit() {
     assert!(two_of(3).knots().is_empty());
 }
 
+/// A search that followed each pair of these waits would take minutes.
+#[test]
+fn knot_of_ten_thousand_holders_has_a_short_cycle_and_a_victim() {
+    let one_permit: &[(LockKey, u32)] = &[(1, 1)];
+    let graph = graph(&vec![(1, 9_999, one_permit); 10_000]);
+
+    let [knot] = &graph.knots()[..] else {
+        panic!("the holders are not one knot");
+    };
+
+    assert_eq!(knot.waits.len(), 10_000);
+    assert_eq!(graph.cycle(knot, 5_000).len(), 1);
+    assert_eq!(graph.victim(knot), Some(0));
+}
+
 #[test]
 fn hold_that_two_waits_block_counts_once() {
     let mut graph = graph(&[(1, 1, &[(1, 1)]), (1, 1, &[])]);

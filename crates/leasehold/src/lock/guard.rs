@@ -401,7 +401,6 @@ impl Guard {
         self.ended_error()
     }
 
-    /// Returns the state of the hold, which does not keep the lock held.
     /// Returns this hold for a waiting [`Caller`](crate::internal::Caller). `is_certain` is true if
     /// it cannot be released before that wait ends.
     #[doc(hidden)]
@@ -409,6 +408,7 @@ impl Guard {
         HoldRef::new(self.active_hold(), is_certain)
     }
 
+    /// Returns the state of the hold, which does not keep the lock held.
     pub(crate) fn active_hold(&self) -> Arc<ActiveHold> {
         Arc::clone(&self.hold.active)
     }

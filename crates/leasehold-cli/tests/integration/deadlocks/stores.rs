@@ -114,6 +114,29 @@ fn plain_wait_for_a_mutex_posts_and_reads_no_notice() {
     assert_eq!(waiter.finish(id), None);
 }
 
+#[test]
+fn writer_without_holds_posts_only_for_a_nested_reader() {
+    let server = RedisServer::start();
+    let dir = TestDir::new();
+    let agent = Agent::start(&dir, &server.url());
+    let [mut holder, mut first, mut second] =
+        ["holder", "first", "second"].map(|label| Actor::new(&agent, label));
+    let has_notice = || {
+        let keys: Vec<String> = server.query(&["KEYS", "*notice*"]);
+        !keys.is_empty()
+    };
+
+    holder.hold(&reader("a"));
+    first.wait_for(&writer("a"), true);
+    second.wait_for(&writer("a"), true);
+    wait_until_queued(&mut holder, "a", 2);
+    thread::sleep(Duration::from_secs(3));
+    assert!(!has_notice());
+
+    let id = holder.wait_for(&reader("a"), true);
+    assert!(holder.finish(id).is_some());
+}
+
 /// Returns Redis's commands per second while 400 tasks of 20 clients each hold a lock and wait
 /// for another. Detection learns of their holds only if `is_reported` is true.
 fn commands_per_second(is_reported: bool, locks_of: fn(usize) -> (Value, String)) -> f64 {

@@ -9,8 +9,8 @@
 use super::board::{Board, MAX_CONCURRENCY};
 use super::cycle::Cycle;
 use super::holder_warnings::HolderWarnings;
-use super::long_wait::{LongWait, Posting, Vote, WaitEvent, WaitReport};
-use super::notice::{Notices, WaitNotice, each_notice, notice_lock, to_graph, vote_for};
+use super::long_wait::{LongWait, Vote, WaitEvent, WaitReport};
+use super::notice::{Notices, WaitNotice, each_notice, to_graph, vote_for};
 use crate::driver::Driver;
 use crate::runtime::Unpoisoned;
 use futures_util::{StreamExt, stream};
@@ -36,8 +36,19 @@ const URGENCY_LIMIT: Duration = Duration::from_millis(1500);
 /// With the second before a wait's first notice, a likely cycle has then lasted for 10 s.
 const LIKELY_CYCLE_DELAY: Duration = Duration::from_secs(9);
 
-/// How many notices one client posts. Its oldest waits come first.
-const MAX_NOTICES: usize = 2048;
+/// How many notices one client posts. Its oldest waits come first. Each needs renewals, which must
+/// not crowd out those of real holds.
+const MAX_NOTICES: usize = 512;
+
+/// How many times longer than its computations the pause after a round is, at least. They then
+/// take a tenth of the driver thread's time, however many waits there are.
+const PAUSE_FACTOR: u32 = 9;
+
+/// The limit of that pause, since they also seem long if the process was stopped meanwhile.
+const MAX_PAUSE: Duration = Duration::from_secs(3);
+
+/// After warnings with so many steps of cycles in all, a round leaves the others to the next.
+const MAX_WARNED_STEPS: usize = 64;
 
 pub(super) struct Detector {
     driver: Arc<Driver>,
@@ -120,13 +131,15 @@ impl Detector {
                 }
             }
 
-            changed = self.round(&waits, is_poll, changed).await;
+            let mut busy_time = Duration::ZERO;
+            changed = self.round(&waits, is_poll, changed, &mut busy_time).await;
+            let min_pause = (busy_time * PAUSE_FACTOR).clamp(FOLLOW_UP_DELAY, MAX_PAUSE);
             let pause = if changed.is_empty() {
                 TICK_INTERVAL.min(next_poll.since(runtime.now()))
             } else {
                 Duration::ZERO
             };
-            runtime.sleep(pause.max(FOLLOW_UP_DELAY)).await;
+            runtime.sleep(pause.max(min_pause)).await;
         }
     }
 
@@ -137,15 +150,19 @@ impl Detector {
         registry.is_running.then_some(waits)
     }
 
-    /// `changed` are the waits whose notices the last round has changed. Returns those of this one.
+    /// `changed` are the waits whose notices the last round has changed. Returns those of this one,
+    /// and adds the duration of its computations to `busy_time`.
     async fn round(
         self: &Arc<Detector>,
         waits: &[Arc<LongWait>],
         is_poll: bool,
         mut changed: BTreeSet<WaitId>,
+        busy_time: &mut Duration,
     ) -> BTreeSet<WaitId> {
-        let now = self.driver.runtime().now();
+        let runtime = self.driver.runtime();
+        let now = runtime.now();
         let mut own = self.plan(waits);
+        *busy_time += runtime.now().since(now);
         changed.append(&mut own.changed);
 
         let is_due = |wait: &&Arc<LongWait>| {
@@ -176,6 +193,7 @@ impl Detector {
         let unconfirmed = self.read_queues(&informed, &notices).await;
 
         // A vote may only rest on own facts from after the reading.
+        let read_at = runtime.now();
         let own = self.plan(waits);
         let ballot = Ballot {
             notices: merge(&others, &own.by_key),
@@ -185,7 +203,9 @@ impl Detector {
         };
         self.vote(&ballot);
 
-        &own.changed | &self.plan(waits).changed
+        let changed = &own.changed | &self.plan(waits).changed;
+        *busy_time += runtime.now().since(read_at);
+        changed
     }
 
     /// Decides which notices each wait should have now.
@@ -218,16 +238,10 @@ impl Detector {
                 own.keys_to_read.insert(wait.id, keys);
             }
 
-            let to_posting = |(key, notice): &(LockKey, WaitNotice)| Posting {
-                lock: notice_lock(*key),
-                label: notice.to_label().into(),
-            };
-            let mut planned: BTreeSet<Posting> = report.notices.iter().map(to_posting).collect();
             let mut progress = wait.progress();
-            planned.extend(progress.shown_cycle.as_ref().map(Cycle::to_posting));
-            if planned != progress.planned {
+            if report.notices != progress.reported {
                 own.changed.insert(wait.id);
-                progress.planned = planned;
+                progress.plan(report.notices.clone());
 
                 let needs_answer =
                     |(_, notice): &(_, WaitNotice)| notice.hold.is_none() || notice.vote.is_some();
@@ -296,6 +310,7 @@ impl Detector {
         let now = self.driver.runtime().now();
         let graph = to_graph(&ballot.notices);
         let mut outside_knots = ballot.waits.clone();
+        let mut warned_steps = 0;
 
         for knot in graph.knots() {
             let (keys, checksum) = ballot.summarize(&knot);
@@ -304,14 +319,14 @@ impl Detector {
                 outside_knots.remove(&wait.id);
                 let vote = Vote {
                     checksum,
-                    keys: keys.clone(),
+                    keys: Arc::clone(&keys),
                     cast_at: now,
                 };
                 cast_vote(wait, Some(vote));
             }
 
             if ballot.is_agreed(&knot, &keys, checksum) {
-                self.conclude(ballot, &graph, &knot, checksum);
+                self.conclude(ballot, &graph, &knot, checksum, &mut warned_steps);
             }
         }
 
@@ -327,6 +342,7 @@ impl Detector {
         graph: &WaitGraph,
         knot: &Knot,
         id: u64,
+        warned_steps: &mut usize,
     ) {
         let now = self.driver.runtime().now();
         let victim = graph.victim(knot);
@@ -348,11 +364,16 @@ impl Detector {
             if !has_lasted(progress.vote.as_ref(), now) {
                 continue;
             }
-            if !std::mem::replace(&mut progress.has_warned, true) {
-                wait.send(WaitEvent::Warning(cycle_of(wait).to_warning()));
+            if !progress.has_warned && *warned_steps < MAX_WARNED_STEPS {
+                let cycle = cycle_of(wait);
+                *warned_steps += cycle.steps.len();
+                progress.has_warned = true;
+                wait.send(WaitEvent::Warning(cycle.to_warning()));
             }
             if is_chosen && progress.shown_cycle.is_none() {
-                progress.shown_cycle = Some(cycle_of(wait));
+                let cycle = cycle_of(wait);
+                progress.planned.insert(cycle.to_posting());
+                progress.shown_cycle = Some(cycle);
             }
         }
     }
@@ -380,13 +401,13 @@ struct Ballot<'w> {
 
 impl Ballot<'_> {
     /// Returns the keys that the members of a knot wait for, and the knot's checksum.
-    fn summarize(&self, knot: &Knot) -> (BTreeSet<LockKey>, u64) {
+    fn summarize(&self, knot: &Knot) -> (Arc<BTreeSet<LockKey>>, u64) {
         let members = self.notices_of(knot);
         let keys: BTreeSet<LockKey> = members.map(|(_, notice)| notice.wants).collect();
 
         let shared = self.notices_of(knot).filter(|(key, _)| keys.contains(key));
         let checksum = vote_for(shared);
-        (keys, checksum)
+        (Arc::new(keys), checksum)
     }
 
     fn is_agreed(&self, knot: &Knot, keys: &BTreeSet<LockKey>, checksum: u64) -> bool {
@@ -440,7 +461,7 @@ fn has_lasted(vote: Option<&Vote>, now: Instant) -> bool {
     vote.is_some_and(|vote| now.since(vote.cast_at) >= LIKELY_CYCLE_DELAY)
 }
 
-/// Lets each wait post those of its shared holds that a waiter has asked about.
+/// Lets each wait post the shared holds, and the place in its queue, that a waiter has asked about.
 fn note_requests(waits: &[&Arc<LongWait>], own: &OwnNotices, notices: &Notices) {
     let is_requested = |key: &&LockKey| {
         let mut found = notices.get(*key).into_iter().flatten();
@@ -450,7 +471,12 @@ fn note_requests(waits: &[&Arc<LongWait>], own: &OwnNotices, notices: &Notices) 
     for wait in waits {
         let keys = own.keys_to_read.get(&wait.id).into_iter().flatten();
         let requested = keys.filter(is_requested);
-        wait.progress().requested_keys.extend(requested);
+        let mut progress = wait.progress();
+        progress.requested_keys.extend(requested);
+
+        let room = wait.demand.room(progress.capacity);
+        let mut found = notices.get(&wait.demand.key()).into_iter().flatten();
+        progress.is_followed |= found.any(|notice| notice.hold.is_none() && notice.room > room);
     }
 }
 

@@ -3,7 +3,7 @@
 use super::caller::{Caller, CallerFacts, HoldRef};
 use super::cycle::Cycle;
 use super::demand::Demand;
-use super::notice::{HoldNotice, StoredClaim, WaitNotice, lock_key};
+use super::notice::{HoldNotice, StoredClaim, WaitNotice, lock_key, notice_lock};
 use super::outer_runs::OuterHold;
 use crate::driver::ActiveHold;
 use crate::engine::{ClientInfo, Inspection};
@@ -42,13 +42,16 @@ pub(super) struct WaitProgress {
     pub(super) behind: Option<WaitId>,
     /// The keys of its shared holds that a waiter has asked about.
     pub(super) requested_keys: BTreeSet<LockKey>,
+    /// True once a waiter for fewer permits has a notice, and so may be queued behind it.
+    pub(super) is_followed: bool,
     pub(super) vote: Option<Vote>,
     /// The likely cycle that it shows to monitors.
     pub(super) shown_cycle: Option<Cycle>,
     pub(super) has_warned: bool,
     pub(super) is_victim: bool,
     pub(super) has_ended: bool,
-    /// The notices that it should have, as of the last round.
+    /// What it had to say in the last round, and the notices that it should have for that.
+    pub(super) reported: Vec<(LockKey, WaitNotice)>,
     pub(super) planned: BTreeSet<Posting>,
     pub(super) posted: BTreeMap<Posting, Arc<ActiveHold>>,
     /// Until then, it expects other clients to react, and so reads their notices more often.
@@ -56,6 +59,18 @@ pub(super) struct WaitProgress {
 }
 
 impl WaitProgress {
+    /// Plans these notices, and the one for its shown cycle.
+    pub(super) fn plan(&mut self, notices: Vec<(LockKey, WaitNotice)>) {
+        let to_posting = |(key, notice): &(LockKey, WaitNotice)| Posting {
+            lock: notice_lock(*key),
+            label: notice.to_label().into(),
+        };
+        let cycle = self.shown_cycle.as_ref().map(Cycle::to_posting);
+
+        self.planned = notices.iter().map(to_posting).chain(cycle).collect();
+        self.reported = notices;
+    }
+
     /// True if it is in a cycle, or is about to post a notice that may close one.
     pub(super) fn needs_search(&self) -> bool {
         self.vote.is_some() || !self.planned.iter().eq(self.posted.keys())
@@ -72,7 +87,7 @@ pub(super) struct Posting {
 pub(super) struct Vote {
     pub(super) checksum: u64,
     /// The keys that the knot's members read. No other notice needs the vote.
-    pub(super) keys: BTreeSet<LockKey>,
+    pub(super) keys: Arc<BTreeSet<LockKey>>,
     pub(super) cast_at: Instant,
 }
 
@@ -80,8 +95,8 @@ pub(super) struct Vote {
 #[derive(Default)]
 pub(super) struct WaitReport {
     pub(super) notices: Vec<(LockKey, WaitNotice)>,
-    /// The keys of its shared holds that no waiter has asked about. They get no notice, since
-    /// hundreds of holders would write to one record.
+    /// The keys of its shared holds, or of its place in a queue, that no waiter has asked about.
+    /// They get no notice, since hundreds of clients would write to one record.
     pub(super) unrequested_keys: Vec<LockKey>,
 }
 
@@ -116,6 +131,10 @@ impl LongWait {
         let is_certain = self.caller.facts().is_certain && !self.has_timeout;
         let progress = self.progress();
         if progress.has_ended || (holds.is_empty() && claim.is_none()) {
+            return report;
+        }
+        if holds.is_empty() && !progress.is_followed {
+            report.unrequested_keys.push(self.demand.key());
             return report;
         }
 
