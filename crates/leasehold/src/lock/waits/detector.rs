@@ -59,21 +59,20 @@ pub(super) struct Detector {
 
 #[derive(Default)]
 struct WaitRegistry {
-    /// The oldest first.
-    waits: BTreeMap<u64, Arc<LongWait>>,
-    next_serial: u64,
+    /// The oldest first, as in their locks' queues. Waits that share a timer register in any order.
+    waits: BTreeMap<(Instant, WaitId), Arc<LongWait>>,
     is_running: bool,
 }
 
 /// Removes a wait and its notices on drop.
 pub(super) struct Registration<'a> {
     detector: &'a Detector,
-    serial: u64,
+    key: (Instant, WaitId),
 }
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        let wait = self.detector.registry.locked().waits.remove(&self.serial);
+        let wait = self.detector.registry.locked().waits.remove(&self.key);
         wait.inspect(|wait| self.detector.board.withdraw(wait));
     }
 }
@@ -100,16 +99,15 @@ impl Detector {
 
     pub(super) fn register(self: &Arc<Detector>, wait: LongWait) -> Registration<'_> {
         let mut registry = self.registry.locked();
-        let serial = registry.next_serial;
-        registry.next_serial += 1;
-        registry.waits.insert(serial, Arc::new(wait));
+        let key = (wait.began_at, wait.id);
+        registry.waits.insert(key, Arc::new(wait));
 
         if !std::mem::replace(&mut registry.is_running, true) {
             self.driver.runtime().spawn(Arc::clone(self).run());
         }
         Registration {
             detector: self,
-            serial,
+            key,
         }
     }
 
