@@ -41,10 +41,6 @@ pub trait Simulator: Sync {
     fn send(&self, pool: u64, request: NetworkRequest) -> Boxed<io::Result<NetworkResponse>>;
     /// Learns of a request that the driver is about to send, so that a fault can be aimed at it.
     fn on_request(&self, lock: &str, claim: ClaimId, verb: Verb);
-    /// True if the deadlock detector trusts notices without a vote: a bug that checks must catch.
-    fn skips_deadlock_vote(&self) -> bool {
-        false
-    }
 }
 
 /// A request to a simulated store, in the form of HTTP.

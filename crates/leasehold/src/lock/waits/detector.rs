@@ -427,21 +427,12 @@ impl Ballot<'_> {
         let mut own = knot.waits.iter().filter_map(own_member);
         let mut shared = self.notices_of(knot).filter(|(key, _)| keys.contains(key));
         own.all(|wait| has_voted(wait) && self.may_conclude.contains(&wait.id))
-            && shared.all(|(_, notice)| notice.vote == Some(checksum) || skips_vote())
+            && shared.all(|(_, notice)| notice.vote == Some(checksum))
     }
 
     fn notices_of(&self, knot: &Knot) -> impl Iterator<Item = (LockKey, &WaitNotice)> {
         each_notice(&self.notices).filter(|(_, notice)| knot.waits.contains(&notice.wait))
     }
-}
-
-/// The simulator's deliberate bug.
-fn skips_vote() -> bool {
-    #[cfg(feature = "_simulation")]
-    if let Some(simulator) = crate::runtime::hooks::current() {
-        return simulator.skips_deadlock_vote();
-    }
-    false
 }
 
 fn cast_vote(wait: &LongWait, vote: Option<Vote>) {
