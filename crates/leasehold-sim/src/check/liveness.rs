@@ -11,7 +11,7 @@
 use super::health::max_blocking_time;
 use super::{Breach, Checker, MAX_TIME, SECOND, overlap};
 use crate::history::{AcquireOutcome, Attempt};
-use crate::scenario::{LockKind, StoreKind};
+use crate::scenario::{Job, LockKind, StoreKind};
 use leasehold::LossReason;
 use std::time::Duration;
 
@@ -251,6 +251,7 @@ impl Checker<'_> {
         // extra changes cover its arrival, with a margin. Redlock has three servers.
         let per_server = 4.0 * seconds / self.min_heartbeat.as_secs_f64()
             + polls
+            + self.max_detection_requests(&attempt.job, &active, seconds)
             + 10.0 * (hand_offs + 3) as f64;
         let limit = per_server
             * if self.scenario.store == StoreKind::Redlock {
@@ -266,6 +267,32 @@ impl Checker<'_> {
                 format!("sent {sent} requests in {seconds:.0} s, limit {limit:.0}"),
             )
         })
+    }
+
+    /// What deadlock detection may add for a wait without a timeout that can hold up other waits.
+    fn max_detection_requests(&self, job: &Job, active: &[&Attempt], seconds: f64) -> f64 {
+        let store = self.scenario.store;
+        let mut kinds = active.iter().map(|other| other.job.kind);
+        let posts_notices = match job.kind {
+            _ if job.timeout.is_some() && !job.cancels => false,
+            _ if store.is_bucket() || store == StoreKind::Redlock => false,
+            LockKind::Read | LockKind::Permits(1) => false,
+            LockKind::Mutex | LockKind::Leader => kinds.clone().any(|kind| !kind.is_mutex()),
+            LockKind::Set | LockKind::Write | LockKind::Downgrade | LockKind::Permits(_) => true,
+        };
+        if !posts_notices {
+            return 0.0;
+        }
+
+        // It polls the notices of its lock each second, and six more times at first. Behind a set,
+        // it also reads those of the set's next lock, and its own queue.
+        let has_set = kinds.any(|kind| kind == LockKind::Set);
+        let reads = (seconds + 6.0) * if has_set { 3.0 } else { 1.0 };
+        // A fallback asks which store is in use before each read.
+        let reads = reads * if store.has_fallback() { 2.0 } else { 1.0 };
+
+        // Its notice is a lock, which is renewed every 10 s with up to four requests.
+        reads + 4.0 * (1.0 + seconds / 10.0)
     }
 
     /// When a claim stops blocking a waiter, or a newly arriving client if `wait_start` is `None`.
