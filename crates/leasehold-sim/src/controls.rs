@@ -19,6 +19,7 @@ use leasehold::{ClaimId, Error, Instant, ResourceName, Token};
 use leasehold_core::{
     ClaimOptions, ClaimReply, LeaseSpan, ReleaseMode, ReleaseReply, RenewReply, Renewed, ReqNo,
 };
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -82,6 +83,8 @@ pub enum Control {
     NoRecovery,
     /// A holder writes its lock back before each renewal, although no recovery is open.
     RestoreOutsideRecovery,
+    /// A client takes its own vote on a deadlock for that of all others. It needs `--deadlocks`.
+    SkippedVote,
 }
 
 impl Control {
@@ -116,6 +119,8 @@ impl Control {
             Control::FakedRelease => &[Guarantee::NothingLeftBehind],
             // No checker judges throughput, so the tests of floods catch this one.
             Control::NoWindow => &[],
+            // A job holds nothing while it waits, so the tests of nested workloads catch this one.
+            Control::SkippedVote => &[],
             Control::UncancelledWork => &[Guarantee::WorkIsCancelled],
         }
     }
@@ -133,6 +138,8 @@ struct BugState {
     last_blocker: Option<ClaimId>,
     /// When each renewal request times out. Only `DiscardedLateRenewal` adds entries.
     renewal_deadlines: BTreeMap<(ClaimId, ReqNo), Instant>,
+    /// The vote in the last notice of this client that it has read back.
+    own_vote: Option<Value>,
 }
 
 #[derive(Debug)]
@@ -235,6 +242,27 @@ fn corrupt_reply(bug: Control, state: &mut BugState, event: &mut Event) -> Optio
     None
 }
 
+/// Makes the notices of other clients agree with this one, whatever they have voted for.
+fn forge_votes(state: &mut BugState, lock: &mut Inspection) {
+    for holder in &mut lock.holders {
+        let info = holder.client_info.as_mut();
+        let (Some(claim), Some(label)) = (holder.claim, info.and_then(|info| info.label.as_mut()))
+        else {
+            continue;
+        };
+        let Ok(Value::Object(mut notice)) = serde_json::from_str(label) else {
+            continue;
+        };
+
+        if state.last_requests.contains_key(&claim) {
+            state.own_vote = notice.remove("vote").or(state.own_vote.take());
+        } else if let Some(vote) = &state.own_vote {
+            notice.insert("vote".to_owned(), vote.clone());
+            *label = Value::Object(notice).to_string();
+        }
+    }
+}
+
 impl Engine for BuggyEngine {
     fn capabilities(&self) -> Capabilities {
         self.engine.capabilities()
@@ -326,7 +354,7 @@ impl Engine for BuggyEngine {
     }
 
     fn shard_of(&self, resource: &ResourceName) -> u64 {
-        if self.bug == Control::NoWindow {
+        if self.bug == Control::NoWindow && !resource.is_notice() {
             return lock_index(resource.as_str()) as u64;
         }
         self.engine.shard_of(resource)
@@ -342,7 +370,17 @@ impl Engine for BuggyEngine {
     }
 
     fn inspect(&self, resource: ResourceName, deadline: Instant) -> EngineFuture<Inspection> {
-        self.engine.inspect(resource, deadline)
+        let inspection = self.engine.inspect(resource, deadline);
+        if self.bug != Control::SkippedVote {
+            return inspection;
+        }
+
+        let state = Arc::clone(&self.state);
+        Box::pin(async move {
+            let mut inspection = inspection.await?;
+            forge_votes(&mut lock(&state), &mut inspection);
+            Ok(inspection)
+        })
     }
 
     fn list(&self, deadline: Instant) -> EngineFuture<Vec<Inspection>> {

@@ -66,6 +66,14 @@ pub enum Guarantee {
     WaiterIsServed,
     /// A waiter sends no more requests than documented.
     Cost,
+    /// A wait fails with a deadlock only if it was in a cycle of certain waits at one instant.
+    NoFalseVictim,
+    /// A cycle of certain waits fails exactly one of them.
+    OneVictim,
+    /// On a healthy store nearby, it does so within 5 s, or 3 s for a wait for the caller's own hold.
+    DeadlockEndsInTime,
+    /// Each member of a likely cycle gets one warning, once that has lasted for 10 s.
+    LikelyCycleIsReported,
     /// The library does not panic, and has no busy loop.
     NoPanic,
 }

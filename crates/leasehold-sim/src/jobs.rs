@@ -198,7 +198,7 @@ async fn send_intervention(client: &Client, intervention: Intervention) {
     });
 }
 
-async fn connect(scenario: &Scenario, host: usize) -> Client {
+pub(crate) async fn connect(scenario: &Scenario, host: usize) -> Client {
     let has_bug = |bug| scenario.control == Some(bug);
     let mut options = Vec::new();
     let should_wait = scenario.confirms_grants() && !has_bug(Control::IgnoredDurability);

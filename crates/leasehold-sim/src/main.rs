@@ -1,13 +1,13 @@
 //! The command behind `cargo xtask sim`.
 //!
 //! A scenario is one simulated run, which a `Campaign` generates from a seed. The command searches a
-//! range of seeds, replays one, or measures overloads or a crowd of waiters. It fails if a guarantee
+//! range of seeds, replays one, or plays deadlocks, overloads or a crowd of waiters. It fails if a guarantee
 //! is violated.
 
 use clap::{Parser, Subcommand};
 use leasehold_sim::{
-    Campaign, Control, CrowdFigures, Overload, Scenario, SearchOptions, SearchResult, Size,
-    StoreKind, Timeline, run, run_traced, shrink,
+    Campaign, Control, CrowdFigures, NestedSearch, NestedWorkload, Overload, Scenario,
+    SearchOptions, SearchResult, Size, StoreKind, Timeline, run, run_traced, shrink,
 };
 use std::ops::Range;
 use std::process::ExitCode;
@@ -41,6 +41,9 @@ struct Args {
     /// Plays the overloads of the seeds instead, and prints their figures and digests.
     #[arg(long, conflicts_with_all = ["seed", "crowds", "control"])]
     overloads: bool,
+    /// Plays nested workloads instead, and checks their deadlocks.
+    #[arg(long, conflicts_with_all = ["crowds", "overloads", "digests", "no_shrink", "redis", "fail_fast"])]
+    deadlocks: bool,
     /// Gives every client a deliberate bug.
     #[arg(long, value_enum, value_name = "BUG")]
     control: Option<Control>,
@@ -85,6 +88,8 @@ fn main() -> ExitCode {
     };
     let passed = match (&args.scenario, args.seed) {
         (Some(scenario), seed) => run_crowd(scenario, seed.unwrap_or(0), args.trace),
+        (None, Some(seed)) if args.deadlocks => replay_nested(seed, &args),
+        (None, None) if args.deadlocks => search_nested(&args),
         (None, Some(seed)) => replay(campaign, seed, &args),
         (None, None) if args.overloads => run_overloads(args.seed_range()),
         (None, None) => search(campaign, &args),
@@ -138,6 +143,36 @@ fn run_overloads(seeds: Range<u64>) -> bool {
         }
     }
     has_passed
+}
+
+fn replay_nested(seed: u64, args: &Args) -> bool {
+    let workload = NestedWorkload::generate(seed, args.control);
+    let history = if args.trace {
+        workload.run_traced()
+    } else {
+        workload.run()
+    };
+
+    print!("{}", workload.timeline(&history));
+    history.run.violations.is_empty()
+}
+
+fn search_nested(args: &Args) -> bool {
+    let NestedSearch { failures, counts } = NestedWorkload::search(args.seed_range(), args.control);
+
+    for (seed, violation) in &failures {
+        let scenario = NestedWorkload::generate(*seed, args.control).scenario;
+        println!(
+            "seed {seed}: {:?} at {:?}: {:?}: {}",
+            scenario.store, scenario.round_trip, violation.guarantee, violation.details
+        );
+    }
+    println!("{} failed; {counts:?}", failures.len());
+    if let Some((seed, _)) = failures.first() {
+        let command = NestedWorkload::replay_command(*seed, args.control);
+        println!("replay: {command}");
+    }
+    failures.is_empty()
 }
 
 fn replay(campaign: Campaign, seed: u64, args: &Args) -> bool {

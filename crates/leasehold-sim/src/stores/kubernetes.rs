@@ -60,8 +60,11 @@ impl Store for ApiServer {
     }
 
     fn record_text(&self, name: &str) -> String {
+        // A name that Kubernetes does not allow is encoded, and kept in an annotation.
+        let has_name = |lease: &&Value| lease["metadata"]["annotations"]["leasehold/name"] == name;
         self.leases
             .get(name)
+            .or_else(|| self.leases.values().find(has_name))
             .map(Value::to_string)
             .unwrap_or_default()
     }
