@@ -133,6 +133,9 @@ impl Caller {
     }
 
     /// Awaits an acquire of this caller, and passes on each warning about it.
+    ///
+    /// # Cancel safety
+    /// Dropping this future drops the acquire. No warning is lost.
     pub async fn with_warnings<F: Future>(&self, acquire: F, log: impl Fn(String)) -> F::Output {
         let mut acquire = pin!(acquire);
 
