@@ -3,10 +3,13 @@ package leasehold
 // This file fails a MySQL fence if its transaction would miss an earlier holder's commit.
 //
 // That check reads, and so takes a snapshot if there is none, which would hide later commits from the
-// caller. A rollback to a savepoint drops it, unless the transaction had used InnoDB before. It must not
-// undo the insert of a row: MariaDB would let an earlier holder write unnoticed, and MySQL would keep a
-// gap lock. A Tx shows which rows are new, and these need no check. An ExecFunc does not, so a plain read
-// finds the existing rows, which are checked before the rollback, and the others after it.
+// caller. A rollback to a savepoint drops it, unless the transaction had used InnoDB before. It should not
+// undo the insert of a row: MariaDB would release that row's lock, and MySQL would keep a gap lock. A Tx
+// shows which rows are new, and these need no check. An ExecFunc does not, so its new rows are locked and
+// checked after the rollback. Where that would leave a gap lock, all of its rows are.
+//
+// No plain read may precede the locks. A transaction that has written would keep that snapshot, and no
+// check notices a further commit of the holder whose token it shows.
 
 import (
 	"fmt"
@@ -28,6 +31,11 @@ ON DUPLICATE KEY UPDATE token = token`
 FROM leasehold_fence AS newest WHERE newest.resource = ? FOR UPDATE`
 )
 
+// A savepoint raises this count only if the transaction has used InnoDB. Reading it needs no privilege.
+// MariaDB, which keeps no gap lock, skips the comment.
+const mysqlSavepointCount = `/*!80000 (SELECT variable_value FROM performance_schema.session_status
+WHERE variable_name = 'Handler_savepoint') + */ 0`
+
 var (
 	savepoint = []string{"SAVEPOINT leasehold_snapshot"}
 	rollback  = []string{"ROLLBACK TO SAVEPOINT leasehold_snapshot"}
@@ -47,14 +55,14 @@ func (h *Hold) checkSnapshot(names []string, tokens map[string]uint64, hasSavepo
 	}
 
 	if hasSavepoints && count != nil {
-		if isDone, err := steps.lockFirst(exec, count); isDone || err != nil {
+		if isDone, err := steps.withCounts(exec, count); isDone || err != nil {
 			return err
 		}
 	}
 	if hasSavepoints {
 		// TiDB and Vitess have no SELECT ... INTO a variable.
-		err := execAll(exec, steps.withSavepoint())
-		if !mentions(err, "Error 1064", "Error 1235", "SQL syntax") {
+		err := execAll(exec, steps.withVariables())
+		if !mentions(err, "Error 1064", "Error 1142", "Error 1235", "SQL syntax") {
 			return err
 		}
 
@@ -86,15 +94,16 @@ func explainSnapshotError(err error) error {
 // snapshotSteps has one statement of each step for each lock. An ExecFunc returns no rows, so a variable
 // says whether a row was found.
 type snapshotSteps struct {
-	find, lockFound, checkFound            []string
+	lockIfUnused, findExisting, checkFound []string
 	lockOrCreate, findCreated, checkOthers []string
 	claimCreated, check                    []string
 }
 
 func (s *snapshotSteps) add(name string, token uint64, claim string) {
 	resource := fmt.Sprintf("X'%x'", name)
-	found := fmt.Sprintf("@leasehold_row_%d", len(s.find))
+	found := fmt.Sprintf("@leasehold_row_%d", len(s.check))
 	row := "FROM leasehold_fence WHERE resource = " + resource
+	const isUnused = "@leasehold_used IS NOT TRUE"
 
 	// An empty claim marks a new row. No token is below the first, so that one needs its own claim.
 	newClaim := "''"
@@ -104,8 +113,10 @@ func (s *snapshotSteps) add(name string, token uint64, claim string) {
 	newRow := fmt.Sprintf("%s, %d, %s", resource, max(token, 2)-1, newClaim)
 	check := strings.Replace(mysqlSnapshotCheck, "<= ?", fmt.Sprintf("<= %d", token), 1)
 
-	s.find = append(s.find, fmt.Sprintf("SELECT MAX(token) INTO %s %s", found, row))
-	s.lockFound = append(s.lockFound, fmt.Sprintf("SELECT token %s AND %s IS NOT NULL FOR UPDATE", row, found))
+	s.lockIfUnused = append(s.lockIfUnused,
+		strings.Replace(mysqlLockRow, "VALUES (?, ?, ?)", "SELECT "+newRow+" FROM DUAL WHERE "+isUnused, 1))
+	s.findExisting = append(s.findExisting,
+		fmt.Sprintf("SELECT MAX(token) INTO %s %s AND claim <> %s AND %s FOR UPDATE", found, row, newClaim, isUnused))
 	s.checkFound = append(s.checkFound, strings.ReplaceAll(check, "?", resource+" AND "+found+" IS NOT NULL"))
 
 	s.lockOrCreate = append(s.lockOrCreate, strings.Replace(mysqlLockRow, "?, ?, ?", newRow, 1))
@@ -118,9 +129,9 @@ func (s *snapshotSteps) add(name string, token uint64, claim string) {
 	s.check = append(s.check, strings.ReplaceAll(check, "?", resource))
 }
 
-// lockFirst reads nothing before it has waited for the earlier holders, since a transaction that has
-// written would keep that snapshot. It leaves a set of both new and existing rows to withSavepoint.
-func (s *snapshotSteps) lockFirst(exec ExecFunc, count countFunc) (isDone bool, err error) {
+// withCounts skips the rollback if all rows are new. It leaves a set of both new and existing rows to
+// withVariables.
+func (s *snapshotSteps) withCounts(exec ExecFunc, count countFunc) (isDone bool, err error) {
 	if err := execAll(exec, slices.Concat(savepoint, s.lockOrCreate)); err != nil {
 		return false, err
 	}
@@ -143,13 +154,12 @@ func (s *snapshotSteps) lockFirst(exec ExecFunc, count countFunc) (isDone bool, 
 	return false, execAll(exec, rollback)
 }
 
-// withSavepoint locks before it checks. A lock may wait for an earlier holder's commit, which the
-// check's snapshot must include.
-func (s *snapshotSteps) withSavepoint() []string {
+func (s *snapshotSteps) withVariables() []string {
 	return slices.Concat(
-		savepoint, s.find, rollback,
-		s.lockFound, s.checkFound, rollback,
-		// Only this check can leave a snapshot: if the fence has waited for the first commit of a name.
+		[]string{"SET @leasehold_used = " + mysqlSavepointCount},
+		savepoint,
+		[]string{"SET @leasehold_used = " + mysqlSavepointCount + " > @leasehold_used"},
+		s.lockIfUnused, s.findExisting, s.checkFound, rollback,
 		s.lockOrCreate, s.findCreated, s.checkOthers,
 	)
 }

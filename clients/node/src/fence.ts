@@ -48,6 +48,11 @@ const MYSQL_SNAPSHOT_CHECK = `SELECT LENGTH(CONCAT(_ascii X'6c65617365686f6c645f
   * 9223372036854775807
 FROM leasehold_fence AS newest WHERE newest.resource = ? FOR UPDATE`;
 
+// A savepoint raises this count only if the transaction has used InnoDB. Reading it needs no
+// privilege. MariaDB skips the comment.
+const MYSQL_SAVEPOINT_COUNT = `/*!80000 (SELECT variable_value FROM performance_schema.session_status
+WHERE variable_name = 'Handler_savepoint') + */ 0`;
+
 /** With `innodb_snapshot_isolation`, MariaDB rejects the check itself, with error 1020. */
 const OLD_SNAPSHOT_ERRORS = /leasehold_old_snapshot|^ER_CHECKREAD$|Code: `1020`/;
 
@@ -129,27 +134,30 @@ function hex(value: string): string {
  * Returns the statements that fail if the transaction would miss an earlier holder's commit.
  *
  * A check reads, and so takes a snapshot if there is none, which would hide later commits from the
- * caller. A rollback to a savepoint drops it, unless the transaction had used InnoDB before. It must
- * not undo the insert of a row: MariaDB would let an earlier holder write unnoticed, and MySQL would
- * keep a gap lock. So the existing rows are checked before the rollback, and the others after it.
+ * caller. A rollback to a savepoint drops it, unless the transaction had used InnoDB before. It also
+ * undoes the insert of a new row, which an earlier holder may then create, so that is checked last.
+ *
+ * In a transaction that had used InnoDB, Oracle's MySQL would keep a gap lock for that insert, and
+ * the first fences of different names would deadlock. So there, all rows are checked last.
  */
 function snapshotChecks(fences: Fence[]): SnapshotChecks {
   const rows = fences.map(rowStatements);
   const each = (step: keyof (typeof rows)[number]): string[] => rows.map((row) => row[step]);
 
-  // A lock may wait for an earlier holder's commit, which the check's snapshot must include.
+  // No plain read may precede the locks. A transaction that has written would keep that snapshot,
+  // and no check notices a further commit of the holder whose token it shows.
   return {
     plain: [...each("lockOrCreate"), ...each("check")],
     withSavepoint: [
+      `SET @leasehold_used = ${MYSQL_SAVEPOINT_COUNT}`,
       "SAVEPOINT leasehold_snapshot",
-      ...each("find"),
-      "ROLLBACK TO SAVEPOINT leasehold_snapshot",
-      ...each("lockFound"),
+      `SET @leasehold_used = ${MYSQL_SAVEPOINT_COUNT} > @leasehold_used`,
+      ...each("lockIfUnused"),
+      ...each("findExisting"),
       ...each("checkFound"),
       "ROLLBACK TO SAVEPOINT leasehold_snapshot",
       ...each("lockOrCreate"),
       ...each("findCreated"),
-      // Only this can leave a snapshot: if the fence has waited for the first commit of a name.
       ...each("checkOthers"),
     ],
   };
@@ -160,10 +168,11 @@ function rowStatements({ name, token, claim }: Fence, index: number) {
   const resource = `X'${hex(name)}'`;
   const found = `@leasehold_row_${index}`;
   const row = `FROM leasehold_fence WHERE resource = ${resource}`;
+  const isUnused = "@leasehold_used IS NOT TRUE";
 
   // An empty claim marks a new row. No token is below the first, so that one needs its own claim.
   const newClaim = token > 1n ? "''" : `_ascii X'${hex(claim)}'`;
-  const newToken = token > 1n ? token - 1n : 1n;
+  const newRow = `${resource}, ${String(token > 1n ? token - 1n : 1n)}, ${newClaim}`;
   const check = (condition: string): string =>
     MYSQL_SNAPSHOT_CHECK.replace("<= ?", `<= ${String(token)}`).replaceAll(
       "?",
@@ -171,13 +180,13 @@ function rowStatements({ name, token, claim }: Fence, index: number) {
     );
 
   return {
-    find: `SELECT MAX(token) INTO ${found} ${row}`,
-    lockFound: `SELECT token ${row} AND ${found} IS NOT NULL FOR UPDATE`,
-    checkFound: check(` AND ${found} IS NOT NULL`),
-    lockOrCreate: MYSQL_LOCK_ROW.replace(
-      "?, ?, ?",
-      `${resource}, ${String(newToken)}, ${newClaim}`,
+    lockIfUnused: MYSQL_LOCK_ROW.replace(
+      "VALUES (?, ?, ?)",
+      `SELECT ${newRow} FROM DUAL WHERE ${isUnused}`,
     ),
+    findExisting: `SELECT MAX(token) INTO ${found} ${row} AND claim <> ${newClaim} AND ${isUnused} FOR UPDATE`,
+    checkFound: check(` AND ${found} IS NOT NULL`),
+    lockOrCreate: MYSQL_LOCK_ROW.replace("?, ?, ?", newRow),
     findCreated: `SELECT IF(claim = ${newClaim}, token, ${found}) INTO ${found} ${row} FOR UPDATE`,
     checkOthers: check(` AND ${found} IS NULL`),
     check: check(""),

@@ -178,6 +178,12 @@ func play(ctx context.Context, layer layer, client locker, idle func() error) er
 				return errors.Join(h.exec("INSERT INTO payment VALUES (1)"), h.fence(hold), h.withdraw())
 			})
 		})
+	case "writing with a function":
+		return client.Do(ctx, "", func(ctx context.Context, hold *leasehold.Hold) error {
+			return layer.transaction(ctx, func(h handle) error {
+				return errors.Join(h.exec("INSERT INTO payment VALUES (1)"), hold.Fence(leasehold.MySQL, h.exec), h.withdraw())
+			})
+		})
 	case "without variables":
 		return withdrawAroundFence(ctx, layer, client, withoutVariables)
 	case "reading":

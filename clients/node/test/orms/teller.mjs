@@ -91,6 +91,12 @@ async function play({ scenario, names, ttl, order }) {
       return await underLock(fenceAfterRead);
     case "withdrawing":
       return await underLock((held) => fenceAfterWithdrawal(idling(held)));
+    case "writing":
+      return await underLock((held) => fenceAfterInsert((connection) => held.fence(connection)));
+    case "writing with a function":
+      return await underLock((held) =>
+        fenceAfterInsert((connection) => held.fence(database, (sql) => connection.query(sql))),
+      );
     case "interleaved":
       return await underLock(withdrawDuringFence);
     case "without variables":
@@ -201,6 +207,14 @@ async function fenceAfterWithdrawal(lock) {
   await layer.transaction(async (handle) => {
     await layer.withdraw(handle);
     await layer.fence(lock, handle);
+  });
+}
+
+async function fenceAfterInsert(fence) {
+  await layer.transaction(async (connection) => {
+    await connection.query("INSERT INTO payment VALUES (1)");
+    await fence(connection);
+    await layer.withdraw(connection);
   });
 }
 
