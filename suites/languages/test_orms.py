@@ -592,6 +592,9 @@ def test_python_leaves_no_snapshot_behind(
         bank.record_holder(LOCK, 1)
 
     with python_transaction(bank, form, snapshot_isolation) as (target, cursor):
+        if form == "session":
+            target[0].expire_all()  # comparing a loaded entity would take a snapshot
+
         held.fence(*target)
         bank.query("UPDATE account SET balance = 50")
 
@@ -617,7 +620,9 @@ def test_python_notices_the_first_commit_of_a_name_during_its_check(
 ) -> None:
     bank = Bank(url_of("mariadb"))
     bank.reset()
-    overtaken = overtaken_cursor(partial(bank.record_holder, LOCK, held.token - 1))
+    overtaken = overtaken_cursor(
+        partial(bank.record_holder, LOCK, held.token - 1), after="SAVEPOINT"
+    )
 
     with python_transaction(bank, form, "OFF", overtaken) as (target, cursor):
         cursor.execute("SELECT balance FROM account")
@@ -626,34 +631,62 @@ def test_python_notices_the_first_commit_of_a_name_during_its_check(
             held.fence(*target)
 
 
-@pytest.mark.parametrize("has_row", [False, True])
+@pytest.mark.parametrize("token", [1, 2])
 def test_python_refreshes_a_session_after_a_commit_during_its_check(
-    url_of: UrlOf, held: Held, has_row: bool
+    url_of: UrlOf, held: Held, token: int
 ) -> None:
     bank = Bank(url_of("mariadb"))
     bank.reset()
-    if has_row:
-        bank.record_holder(LOCK, 1)
+    bank.record_holder(LOCK, 1)
 
     def withdraw() -> None:
-        bank.record_holder(LOCK, held.token - 1)
+        bank.record_holder(LOCK, token)
         bank.query("UPDATE account SET balance = 50")
 
-    with python_transaction(bank, "session", "OFF", overtaken_cursor(withdraw)) as (target, _):
+    overtaken = overtaken_cursor(withdraw, after="ROLLBACK TO")
+    with python_transaction(bank, "session", "OFF", overtaken) as (target, _):
         held.fence(*target)
 
         assert target[0].get_one(Account, 7).balance == 50
 
 
-def overtaken_cursor(commit: Callable[[], object]) -> type[Cursor]:
-    """Let a holder that has lost the lock commit just before the fence's first insert."""
+def test_python_locks_a_whole_set_before_a_late_check(url_of: UrlOf, locks: Locks) -> None:
+    bank = Bank(url_of("mariadb"))
+    bank.reset()
+    bank.record_holder("a", 1)
+
+    def create_b() -> None:
+        bank.record_holder("b", 1)
+
+    class CheckingCursor(overtaken_cursor(create_b, after="ROLLBACK TO")):  # type: ignore[misc]
+        def execute(self, query: str, args: Any = None) -> int:
+            count: int = super().execute(query, args)
+            if "AS seen" in query:
+                with pytest.raises(Exception, match=r"NOWAIT|Lock wait timeout"):
+                    bank.query(
+                        "SELECT 1 FROM leasehold_fence WHERE resource = 'a' FOR UPDATE NOWAIT"
+                    )
+            return count
+
+    with (
+        locks.lock_all(["a", "b"]) as held,
+        python_transaction(bank, "connection", "OFF", CheckingCursor) as (target, _),
+    ):
+        held.fence(*target)
+
+    assert bank.tokens() == {"a": 1, "b": 1}
+
+
+def overtaken_cursor(commit: Callable[[], object], *, after: str) -> type[Cursor]:
+    """Let a holder that has lost the lock commit after the first statement with this start."""
     commit_once = cache(commit)
 
     class OvertakenCursor(Cursor):
         def execute(self, query: str, args: Any = None) -> int:
-            if query.startswith("INSERT INTO leasehold_fence"):
+            count = super().execute(query, args)
+            if query.startswith(after):
                 commit_once()
-            return super().execute(query, args)
+            return count
 
     return OvertakenCursor
 
@@ -676,18 +709,23 @@ def test_python_first_fence_of_a_name_blocks_no_other_name(
     assert bank.tokens() == {"a": 1, "z": 1}
 
 
-@pytest.mark.parametrize("has_row", [False, True])
+each_stored_token = pytest.mark.parametrize("stored_token", [None, 1, 2])
+"""The previous holder has the token 2. If that is stored, its commit leaves the row as it is."""
+
+
+@pytest.mark.parametrize("form", ["connection", "function", "session"])
+@each_stored_token
 def test_python_waits_for_the_previous_holder_after_a_write(
-    url_of: UrlOf, held: Held, has_row: bool
+    url_of: UrlOf, held: Held, form: str, stored_token: int | None
 ) -> None:
     bank = Bank(url_of("mariadb"))
     bank.reset()
-    if has_row:
-        bank.record_holder(LOCK, 1)
+    if stored_token:
+        bank.record_holder(LOCK, stored_token)
     statement = bank.statement(LOCK, token=2)
 
     def pay() -> object:
-        with python_transaction(bank, "connection", "OFF") as (target, cursor):
+        with python_transaction(bank, form, "OFF") as (target, cursor):
             cursor.execute("INSERT INTO payment VALUES (1)")
             held.fence(*target)
 
@@ -1056,3 +1094,29 @@ def test_a_first_fence_after_a_read_locks_no_gap(command: list[str], bank: Bank,
         bank.query("SET innodb_lock_wait_timeout = 5", neighbours)
 
         assert teller.play("go on") == "done", teller.detail
+
+
+@pytest.mark.parametrize(
+    "case", [(MYSQL2, "mariadb"), (DATABASE_SQL, "mariadb")], ids=["node", "go"]
+)
+@pytest.mark.parametrize("scenario", ["writing", "writing with a function"])
+@each_stored_token
+def test_node_and_go_wait_for_the_previous_holder_after_a_write(
+    command: list[str], bank: Bank, url: str, scenario: str, stored_token: int | None
+) -> None:
+    if stored_token:
+        bank.record_holder(LOCK, stored_token)
+    statement = bank.statement(LOCK, token=2)
+
+    with closing(Teller(command, url)) as teller, closing(bank.connect()) as previous:
+        cursor = previous.cursor()
+        cursor.execute("BEGIN")
+        cursor.execute(statement.sql, statement.parameters)
+        teller.begin(scenario)
+        eventually(bank.has_blocked_statement)
+        cursor.execute("UPDATE account SET balance = 50")
+        cursor.execute("COMMIT")
+
+        assert teller.outcome() == "done", teller.detail
+
+    assert bank.balance() == 40

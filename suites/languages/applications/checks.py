@@ -32,10 +32,10 @@ class Violation:
 
 
 EXCEPTIONS: dict[str, Callable[[Violation], bool]] = {
-    "A fence after a write on MySQL": lambda found: (
+    "A snapshot at the fence on MySQL": lambda found: (
         found.symptom == "other results"
         and found.is_on_mysql
-        and found.outcome.facts.fenced_after_row_lock
+        and found.outcome.facts.committed_after_kept_snapshot
     ),
     "A collection with other members": lambda found: (
         found.symptom == "rejection"

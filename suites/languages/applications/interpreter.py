@@ -55,8 +55,8 @@ class Setup:
 class Facts:
     """What a program has done that the named exceptions depend on."""
 
-    fenced_after_row_lock: bool = False
-    """Another connection has committed after a fence that was not its transaction's first lock."""
+    committed_after_kept_snapshot: bool = False
+    """Another connection has committed after a fence that followed a lock or compared entities."""
     fenced_after_own_bulk_write: bool = False
     fenced_with_filtered_collection: bool = False
     wrote_without_fence: bool = False
@@ -105,6 +105,8 @@ class Interpreter:
         self._written_in_bulk: set[int] = set()
 
         self._has_row_lock = self._keeps_snapshot = self._has_own_snapshot = False
+        self._keeps_entities = False
+        """Whether entities stay loaded after a commit."""
         self._is_fencing = False
         self._is_fenced = self._has_fenced = False
         """Whether the first lock is fenced in this transaction, and whether it ever was."""
@@ -112,6 +114,7 @@ class Interpreter:
         """Whether the entity of the first lock was read after a fence, or was managed at one."""
 
     def run(self, program: Program) -> Outcome:
+        self._keeps_entities = self.layer.is_async or "no expiry on commit" in program.options
         self.layer.on_statement = self._on_statement
         self.layer.run(self._run_program(program))
 
@@ -229,7 +232,7 @@ class Interpreter:
         managed = {key for key, entity in self.entities.items() if self.layer.is_managed(entity)}
         self._facts.fenced_after_own_bulk_write |= bool(managed & self._written_in_bulk)
         self._facts.fenced_with_filtered_collection |= bool(managed & self._filtered)
-        self._keeps_snapshot |= self._has_row_lock
+        self._keeps_snapshot |= self._has_row_lock or (bool(managed) and self._keeps_entities)
 
         self._is_fencing = True
         await self._setup.fencing(self, self._holds[-1])
@@ -322,4 +325,4 @@ class Interpreter:
         has_read = customer in self._seen or self._has_own_snapshot
         if self._setup.has_bystanders and not has_read:
             self._outcome.results.append(self.layer.shop.commit(step.variant, customer))
-            self._facts.fenced_after_row_lock |= self._keeps_snapshot
+            self._facts.committed_after_kept_snapshot |= self._keeps_snapshot

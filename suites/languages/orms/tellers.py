@@ -17,6 +17,7 @@ A teller reads one JSON command per line: a `scenario`, the `names` of its locks
 - `unawaited`, in Node.js, writes and commits without waiting for its fence.
 - `idle`, in Node.js and Go, is `example`, but reports `idle` after the fence, and waits for a line.
   `withdrawing` also withdraws before that fence.
+- `writing` and `writing with a function`, in Node.js and Go, insert a row, fence and withdraw.
 - `without variables`, in Node.js and Go, is like `without savepoints`, for a server such as TiDB.
 - `interleaved`, in Node.js, withdraws five times during its fence.
 

@@ -85,11 +85,13 @@ def _fence_sync(target: object, fences: Fences) -> None:
     session = sqlalchemy.session_of(target)
     connection = target if session is None else sqlalchemy.connection_of(session)
 
-    has_entities = session is not None and len(session.identity_map) > 0
-    reread = partial(sqlalchemy.discard_old_data, session) if has_entities else None
-
     transaction = drivers.transaction_of(connection)
-    _run(fence_steps(transaction, fences, reread), transaction.execute)
+    _run(fence_steps(transaction, fences), transaction.execute)
+
+    # This must follow the write, although it may take a snapshot on MySQL. Before it, an earlier
+    # holder could commit again with the same token, which leaves no trace in the fence's row.
+    if session is not None:
+        sqlalchemy.discard_old_data(session)
 
 
 async def _fence_async(connection: Any, fences: Fences) -> None:

@@ -6,7 +6,7 @@ application. A rollback to a savepoint drops it, unless the transaction had used
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import cast
 
 from ._fence import MYSQL_LOCK_ROW, MYSQL_SNAPSHOT_CHECK, Fence
@@ -15,7 +15,13 @@ from ._fence_sql import Steps, literal, with_values
 OLD_SNAPSHOT_ERROR = r"leasehold_old_snapshot|\(1020,|Record has changed since last read"
 """With `innodb_snapshot_isolation`, MariaDB's own error 1020 comes before that of the check."""
 
-_ROLLBACK = "ROLLBACK TO SAVEPOINT leasehold_snapshot"
+_SAVEPOINT_COUNT = (
+    "/*!80000 (SELECT variable_value FROM performance_schema.session_status "
+    "WHERE variable_name = 'Handler_savepoint') + */ 0"
+)
+"""A savepoint raises it only if the transaction has used InnoDB. MariaDB skips the comment."""
+
+_IS_UNUSED = "@leasehold_used IS NOT TRUE"
 _NULL = "NULL"
 
 
@@ -30,71 +36,46 @@ def check_snapshot(fences: Mapping[str, Fence], *, reads_rows: bool) -> Steps[No
         yield from row.check(condition="TRUE")
 
 
-def check_and_drop_snapshot(
-    fences: Mapping[str, Fence], reread: Callable[[], None] | None, *, reads_rows: bool
-) -> Steps[bool]:
-    """Check the rows, after the savepoint `leasehold_snapshot`. Return whether `reread` is done.
+def check_and_drop_snapshot(fences: Mapping[str, Fence], *, reads_rows: bool) -> Steps[None]:
+    """Check the rows, after the savepoint `leasehold_snapshot`.
 
     A rollback should not undo the insert of a row. If the transaction had used InnoDB before,
     MariaDB would release that row's lock, and MySQL would keep a gap lock, which blocks the fences
-    of other names. New rows need no check, and so no rollback, unless there is something to reread.
+    of other names. New rows need no check, and so no rollback. A function cannot branch on that,
+    so in such a transaction on MySQL, the server skips its statements until the rollback.
     """
     rows = _rows(fences, reads_rows=reads_rows)
-    can_skip_rollback = reads_rows and not reread
-    yield from _lock_or_create(rows) if can_skip_rollback else _lock_existing(rows)
 
-    found = [row for row in rows if row.token != _NULL]
-    if not found and can_skip_rollback:
-        return False
+    if reads_rows:
+        yield from _lock_and_check(rows)
+        if all(row.token == _NULL for row in rows):
+            return
+    else:
+        yield f"SET @leasehold_used = {_SAVEPOINT_COUNT}"
+        yield "SAVEPOINT leasehold_snapshot"
+        yield f"SET @leasehold_used = {_SAVEPOINT_COUNT} > @leasehold_used"
+        yield from _lock_and_check(rows, condition=_IS_UNUSED)
+    yield "ROLLBACK TO SAVEPOINT leasehold_snapshot"
 
-    for row in found:
-        yield from row.check(condition=f"{row.token} IS NOT NULL")
-
-    # A stale holder must get the error of its write.
-    if reread and not any(row.has_newer_holder() for row in found):
-        reread()
-    if found or reread:
-        yield _ROLLBACK
-
-    # The rollback unlocks a row that was found only if it also drops the snapshot. Then only
-    # the entities that were read again can miss a commit.
-    unlocked = rows if reread else [row for row in rows if not row.token.isdigit()]
-    return not (yield from _check_late_commits(unlocked))
+    # An earlier holder may now create a row that was missing. Its check leaves a snapshot, and the
+    # rollback may have unlocked the other rows, so all are locked again.
+    if not all(row.token.isdigit() for row in rows):
+        yield from _lock_and_check(rows)
 
 
-def _lock_or_create(rows: list[_Row]) -> Steps[None]:
-    for row in rows:
-        yield from row.lock_or_create()
-        yield from row.find_unchecked_token()
+def _lock_and_check(rows: list[_Row], condition: str | None = None) -> Steps[None]:
+    """Lock or create the rows, and check those that have changed since their last check.
 
-
-def _lock_existing(rows: list[_Row]) -> Steps[None]:
-    """Lock the rows without creating any.
-
-    This reads before it waits. So a transaction that has already written keeps a snapshot from
-    before that wait, and fails the check if the previous holder was still at work.
+    No plain read may precede the locks. A transaction that has written would keep that snapshot,
+    and no check notices a further commit of the holder whose token it shows.
     """
     for row in rows:
-        yield from row.find()
+        yield from row.lock_or_create(condition)
+        yield from row.find_unchecked_token(condition)
 
-    # A lock may wait for an earlier holder's commit, which the check's snapshot must include.
-    yield _ROLLBACK
     for row in rows:
         if row.token != _NULL:
-            yield from row.lock_found()
-
-
-def _check_late_commits(rows: list[_Row]) -> Steps[bool]:
-    """Check the rows that a holder has written since. Return whether there may be any.
-
-    Only here can a snapshot remain, if that holder was still at work when this one got the lock.
-    """
-    yield from _lock_or_create(rows)
-
-    late = [row for row in rows if row.token != _NULL]
-    for row in late:
-        yield from row.check(condition=f"{row.token} IS NOT NULL")
-    return bool(late)
+            yield from row.check(condition=f"{row.token} IS NOT NULL")
 
 
 def _rows(fences: Mapping[str, Fence], *, reads_rows: bool) -> list[_Row]:
@@ -122,32 +103,25 @@ class _Row:
         # whose write passes only if the row has its claim.
         self._placeholder = Fence(fence.token - 1, "") if fence.token > 1 else fence
 
-    def find(self) -> Steps[None]:
-        """Look for the row without a lock, which would cover a gap if the row is missing."""
-        yield from self._query_token("token", "")
+    def lock_or_create(self, condition: str | None = None) -> Steps[None]:
+        statement = MYSQL_LOCK_ROW
+        if condition:
+            query = f"SELECT $1, $2, $3 FROM DUAL WHERE {condition}"
+            statement = statement.replace("VALUES ($1, $2, $3)", query)
 
-    def lock_found(self) -> Steps[None]:
-        yield from self._query_token("token", f" AND {self.token} IS NOT NULL FOR UPDATE")
+        yield with_values(statement, "mysql", self._name, self._placeholder)
 
-    def lock_or_create(self) -> Steps[None]:
-        yield with_values(MYSQL_LOCK_ROW, "mysql", self._name, self._placeholder)
-
-    def find_unchecked_token(self) -> Steps[None]:
+    def find_unchecked_token(self, condition: str | None) -> Steps[None]:
         """Find the token of a locked row, unless it was checked already or the row is new."""
         is_new = f"claim = _ascii {literal('mysql', self._placeholder.claim)}"
         late = f"IF({is_new} OR token <=> {self.token}, NULL, token)"
-        yield from self._query_token(late, " FOR UPDATE")
 
-    def _query_token(self, value: str, suffix: str) -> Steps[None]:
         # `MAX` returns a row in any case. Without one, `INTO` would cause a warning.
         into = f" INTO {self._variable}" if self._variable else ""
-        source = f"FROM leasehold_fence WHERE resource = {self._resource}{suffix}"
-        token = yield f"SELECT MAX({value}){into} {source}"
+        where = f"resource = {self._resource} AND {condition or 'TRUE'}"
+        token = yield f"SELECT MAX({late}){into} FROM leasehold_fence WHERE {where} FOR UPDATE"
 
         self.token = self._variable or (_NULL if token is None else str(int(cast("int", token))))
-
-    def has_newer_holder(self) -> bool:
-        return self.token.isdigit() and int(self.token) > self._fence.token
 
     def check(self, condition: str) -> Steps[None]:
         statement = MYSQL_SNAPSHOT_CHECK.replace("$2", f"{self._fence.token:d}")

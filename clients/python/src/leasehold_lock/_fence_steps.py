@@ -10,7 +10,7 @@ that with a rollback. So each such check also finds out whether the transaction 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 from ._drivers import Database, Execute, Transaction
 from ._errors import InvalidRequest, LockError, Lost
@@ -42,17 +42,13 @@ _SQLITE_EMPTY_WRITE = "UPDATE leasehold_fence SET token = token WHERE 0"
 """A driver that begins transactions implicitly does so before a write."""
 
 
-def fence_steps(
-    transaction: Transaction, fences: Mapping[str, Fence], reread: Callable[[], None] | None = None
-) -> Steps[list[object]]:
+def fence_steps(transaction: Transaction, fences: Mapping[str, Fence]) -> Steps[list[object]]:
     """Check that a transaction is open, and write the fences in order.
-
-    `reread` is called once every earlier holder has finished its transaction.
 
     Return the results of the writes, or none if an error has shown that statements are executed.
     """
     handled = sys.exc_info()[1]
-    has_reported_error = has_reread = False
+    has_reported_error = False
     results = []
 
     try:
@@ -62,8 +58,8 @@ def fence_steps(
         if transaction.database == "mysql":
             # That check ends with an error only if the driver keeps no savepoint.
             may_roll_back = not (has_reported_error or transaction.may_be_shared)
-            has_reread = yield from _require_current_snapshot(
-                transaction, fences, reread, handled, may_roll_back=may_roll_back
+            yield from _require_current_snapshot(
+                transaction, fences, handled, may_roll_back=may_roll_back
             )
 
         for name, fence in fences.items():
@@ -79,8 +75,6 @@ def fence_steps(
             raise InvalidRequest(_OLD_SNAPSHOT) from error
         raise
 
-    if reread and not has_reread:
-        reread()
     return [] if has_reported_error else results
 
 
@@ -174,29 +168,24 @@ def _is_in_mysql_transaction(handled: Handled) -> Steps[bool]:
 
 
 def _require_current_snapshot(
-    transaction: Transaction,
-    fences: Mapping[str, Fence],
-    reread: Callable[[], None] | None,
-    handled: Handled,
-    *,
-    may_roll_back: bool,
-) -> Steps[bool]:
-    """Fail if a MySQL transaction would miss a holder's commit. Return whether `reread` is done."""
+    transaction: Transaction, fences: Mapping[str, Fence], handled: Handled, *, may_roll_back: bool
+) -> Steps[None]:
+    """Fail if a MySQL transaction would miss an earlier holder's commit."""
     reads_rows = transaction.reads_rows
     try:
         if may_roll_back and (yield from succeeds("SAVEPOINT leasehold_snapshot")):
-            return (yield from check_and_drop_snapshot(fences, reread, reads_rows=reads_rows))
-        yield from check_snapshot(fences, reads_rows=reads_rows)
+            yield from check_and_drop_snapshot(fences, reads_rows=reads_rows)
+        else:
+            yield from check_snapshot(fences, reads_rows=reads_rows)
     except Exception as error:
-        if reads_rows or not mentions(error, r"\b1064\b|SQL syntax", handled):
+        if reads_rows or not mentions(error, r"\b(1064|1142)\b|SQL syntax", handled):
             raise
     else:
-        return False
+        return
 
     # TiDB has no `SELECT ... INTO`. The function may have rolled back after that error.
     yield from _require_transaction(transaction, handled)
     yield from check_snapshot(fences, reads_rows=True)
-    return False
 
 
 def _require_sqlite_transaction(execute: Execute, handled: Handled) -> Steps[bool]:
