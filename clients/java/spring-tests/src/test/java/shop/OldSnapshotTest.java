@@ -152,7 +152,7 @@ class OldSnapshotTest {
 
   /** A rollback that undid the insert of the lock's row would also give up that row's lock. */
   @ParameterizedTest
-  @ValueSource(ints = {1, 2, 3, 4})
+  @ValueSource(ints = {1, 2, 3})
   void noHolderCommitsUnnoticedDuringAFirstFence(int statement) throws Exception {
     AtomicInteger prepared = new AtomicInteger();
     MethodBeforeAdvice payOnce =
@@ -260,6 +260,31 @@ class OldSnapshotTest {
       earlier.commit();
 
       assertThat(seen.get()).isEqualTo(1);
+    }
+  }
+
+  /** If the stored token is the previous holder's own, its commit leaves the row as it is. */
+  @ParameterizedTest
+  @ValueSource(ints = {1, 2})
+  void aFenceAfterAWriteWaitsForThePreviousHolder(int storedToken) throws Exception {
+    payAsHolder(storedToken, "b");
+
+    try (Connection earlier = begin("");
+        Connection later = begin("")) {
+      fence(earlier, 2, "b");
+      earlier.createStatement().execute("insert into ledger values (1)");
+      later.createStatement().execute("insert into ledger values (1)");
+      FutureTask<Integer> seen =
+          new FutureTask<>(() -> {
+            fence(later, 3, "b");
+            return payments(later);
+          });
+
+      new Thread(seen).start();
+      awaitStatementForRowB();
+      earlier.commit();
+
+      assertThat(seen.get()).isEqualTo(3);
     }
   }
 

@@ -22,7 +22,7 @@ final class MysqlSnapshot {
   private static final String ROLLBACK = "ROLLBACK TO SAVEPOINT leasehold_snapshot";
 
   private static final String READ_ROW =
-      "SELECT token, claim FROM leasehold_fence WHERE resource = ?";
+      "SELECT token, claim FROM leasehold_fence WHERE resource = ? FOR UPDATE";
 
   private static final String ERROR_MARKER = "leasehold_old_snapshot";
 
@@ -32,9 +32,7 @@ final class MysqlSnapshot {
   /** The claim of a row that was created only to be locked. */
   private static final String NO_CLAIM = "";
 
-  private record Row(long token, String claim) {
-    static final Row MISSING = new Row(0, NO_CLAIM);
-  }
+  private record Row(long token, String claim) {}
 
   private MysqlSnapshot() {}
 
@@ -42,33 +40,25 @@ final class MysqlSnapshot {
   static void requireCurrent(Connection connection, List<Fence> fences) throws SQLException {
     try (Statement savepoint = connection.createStatement()) {
       savepoint.execute(SAVEPOINT);
-      List<Row> seen = readRows(connection, READ_ROW, fences);
-      savepoint.execute(ROLLBACK);
 
+      // No plain read may precede the locks. A transaction that has written would keep that
+      // snapshot, and no check notices a further commit of the holder whose token it shows.
       lockRows(connection, fences);
-      List<Row> newest = readRows(connection, READ_ROW + " FOR UPDATE", fences);
+      List<Fence> existing = withExistingRows(connection, fences);
 
-      List<Fence> changed = new ArrayList<>();
-      boolean hasCreatedRow = false;
-      for (int i = 0; i < fences.size(); i++) {
-        if (isNew(newest.get(i), fences.get(i))) {
-          hasCreatedRow = true;
-        } else if (!newest.get(i).equals(seen.get(i))) {
-          changed.add(fences.get(i));
-        }
-      }
-      if (changed.isEmpty()) {
+      // New rows need no check. If a rollback undid their insert, MariaDB would release their
+      // locks, and MySQL would keep a gap lock, which blocks the fences of other names.
+      if (existing.isEmpty()) {
         return;
       }
+      check(connection, existing);
+      savepoint.execute(ROLLBACK);
 
-      // Either the snapshot is old, or there is none and a holder has committed since the first
-      // read. Only another read, now that all rows are locked, tells these apart.
-      check(connection, changed);
-
-      // If this undid an insert, MariaDB would let an earlier holder write that row unnoticed, and
-      // MySQL would keep a gap lock, which blocks the fences of other names.
-      if (!hasCreatedRow) {
-        savepoint.execute(ROLLBACK);
+      // A set can have both kinds of rows. An earlier holder may now create one that was new.
+      List<Fence> unchecked = fences.stream().filter(each -> !existing.contains(each)).toList();
+      if (!unchecked.isEmpty()) {
+        lockRows(connection, fences);
+        check(connection, withExistingRows(connection, unchecked));
       }
     } catch (SQLException e) {
       if (e.getErrorCode() == RECORD_HAS_CHANGED
@@ -79,19 +69,22 @@ final class MysqlSnapshot {
     }
   }
 
-  private static List<Row> readRows(Connection connection, String query, List<Fence> fences)
+  /** Returns the fences whose locked rows a holder has written. */
+  private static List<Fence> withExistingRows(Connection connection, List<Fence> fences)
       throws SQLException {
-    List<Row> rows = new ArrayList<>();
+    List<Fence> existing = new ArrayList<>();
 
-    try (PreparedStatement statement = connection.prepareStatement(query)) {
+    try (PreparedStatement statement = connection.prepareStatement(READ_ROW)) {
       for (Fence fence : fences) {
         statement.setString(1, fence.name());
         try (ResultSet row = statement.executeQuery()) {
-          rows.add(row.next() ? new Row(row.getLong(1), row.getString(2)) : Row.MISSING);
+          if (row.next() && !new Row(row.getLong(1), row.getString(2)).equals(newRow(fence))) {
+            existing.add(fence);
+          }
         }
       }
     }
-    return rows;
+    return existing;
   }
 
   private static void lockRows(Connection connection, List<Fence> fences) throws SQLException {
@@ -109,11 +102,6 @@ final class MysqlSnapshot {
   /** No token is below the first, so its write passes only if the row already has its claim. */
   private static Row newRow(Fence fence) {
     return fence.token() > 1 ? new Row(fence.token() - 1, NO_CLAIM) : new Row(1, fence.claim());
-  }
-
-  /** No earlier holder has written such a row. */
-  private static boolean isNew(Row row, Fence fence) {
-    return row.equals(newRow(fence));
   }
 
   private static void check(Connection connection, List<Fence> fences) throws SQLException {
