@@ -1,20 +1,18 @@
 //! Finds the deadlocks of one client's long waits, in rounds on the driver thread.
 //!
-//! A round posts the waits' notices, follows those of other clients, and asks the core for knots.
-//! Notices alone prove nothing: a stalled link keeps one whose wait has ended. So the members of a
-//! knot *vote*, by adding its checksum to their notices. A vote names every wait of the knot, so its
-//! voter was still waiting after all of them had begun. Once all agree, all have waited at one
-//! instant, and the deadlock was real.
+//! A round posts the waits' notices, follows those of other clients, and then holds a `ballot`
+//! on the knots that they show.
 
+use super::ballot::{Ballot, cast_vote};
 use super::board::{Board, MAX_CONCURRENCY};
 use super::cycle::Cycle;
 use super::holder_warnings::HolderWarnings;
-use super::long_wait::{LongWait, Vote, WaitEvent, WaitReport};
-use super::notice::{Notices, WaitNotice, each_notice, to_graph, vote_for};
+use super::long_wait::{LongWait, WaitEvent, WaitReport};
+use super::notice::{Notices, WaitNotice};
 use crate::driver::Driver;
 use crate::runtime::Unpoisoned;
 use futures_util::{StreamExt, stream};
-use leasehold_core::deadlock::{Knot, LockKey, WaitGraph, WaitId};
+use leasehold_core::deadlock::{LockKey, WaitId};
 use leasehold_core::{Instant, ResourceName};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -33,9 +31,6 @@ const FOLLOW_UP_DELAY: Duration = Duration::from_millis(10);
 /// How long a wait is urgent after a notice to which other clients react at their next poll.
 const URGENCY_LIMIT: Duration = Duration::from_millis(1500);
 
-/// With the second before a wait's first notice, a likely cycle has then lasted for 10 s.
-const LIKELY_CYCLE_DELAY: Duration = Duration::from_secs(9);
-
 /// How many notices one client posts. Its oldest waits come first. Each needs renewals, which must
 /// not crowd out those of real holds.
 const MAX_NOTICES: usize = 512;
@@ -46,9 +41,6 @@ const PAUSE_FACTOR: u32 = 9;
 
 /// The limit of that pause, since they also seem long if the process was stopped meanwhile.
 const MAX_PAUSE: Duration = Duration::from_secs(3);
-
-/// After warnings with so many steps of cycles in all, a round leaves the others to the next.
-const MAX_WARNED_STEPS: usize = 64;
 
 pub(super) struct Detector {
     driver: Arc<Driver>,
@@ -199,7 +191,9 @@ impl Detector {
             may_conclude: &up_to_date - &own.changed,
             unconfirmed,
         };
-        self.vote(&ballot);
+        for (victim, cycle) in ballot.vote(read_at) {
+            self.fail(victim, cycle);
+        }
 
         let changed = &own.changed | &self.plan(waits).changed;
         *busy_time += runtime.now().since(read_at);
@@ -304,78 +298,6 @@ impl Detector {
         unconfirmed
     }
 
-    fn vote(self: &Arc<Detector>, ballot: &Ballot<'_>) {
-        let now = self.driver.runtime().now();
-        let graph = to_graph(&ballot.notices);
-        let mut outside_knots = ballot.waits.clone();
-        let mut warned_steps = 0;
-
-        for knot in graph.knots() {
-            let (keys, checksum) = ballot.summarize(&knot);
-            let members = knot.waits.iter().filter_map(|id| ballot.waits.get(id));
-            for wait in members.filter(|wait| !ballot.unconfirmed.contains(&wait.id)) {
-                outside_knots.remove(&wait.id);
-                let vote = Vote {
-                    checksum,
-                    keys: Arc::clone(&keys),
-                    cast_at: now,
-                };
-                cast_vote(wait, Some(vote));
-            }
-
-            if ballot.is_agreed(&knot, &keys, checksum) {
-                self.conclude(ballot, &graph, &knot, checksum, &mut warned_steps);
-            }
-        }
-
-        outside_knots
-            .values()
-            .for_each(|wait| cast_vote(wait, None));
-    }
-
-    /// Acts on a knot that really exists, for those of its members that are this client's.
-    fn conclude(
-        self: &Arc<Detector>,
-        ballot: &Ballot<'_>,
-        graph: &WaitGraph,
-        knot: &Knot,
-        id: u64,
-        warned_steps: &mut usize,
-    ) {
-        let now = self.driver.runtime().now();
-        let victim = graph.victim(knot);
-        let cycle_of = |wait: &LongWait| {
-            let edges = graph.cycle(knot, wait.id);
-            Cycle::new(id, knot.is_certain, &edges, &ballot.notices)
-        };
-
-        for wait in knot.waits.iter().filter_map(|id| ballot.waits.get(id)) {
-            let mut progress = wait.progress();
-            let is_chosen = victim == Some(wait.id);
-            if knot.is_certain {
-                if is_chosen && !std::mem::replace(&mut progress.is_victim, true) {
-                    self.fail(Arc::clone(wait), cycle_of(wait));
-                }
-                continue;
-            }
-
-            if !has_lasted(progress.vote.as_ref(), now) {
-                continue;
-            }
-            if !progress.has_warned && *warned_steps < MAX_WARNED_STEPS {
-                let cycle = cycle_of(wait);
-                *warned_steps += cycle.steps.len();
-                progress.has_warned = true;
-                wait.send(WaitEvent::Warning(cycle.to_warning()));
-            }
-            if is_chosen && progress.shown_cycle.is_none() {
-                let cycle = cycle_of(wait);
-                progress.planned.insert(cycle.to_posting());
-                progress.shown_cycle = Some(cycle);
-            }
-        }
-    }
-
     fn fail(self: &Arc<Detector>, wait: Arc<LongWait>, cycle: Cycle) {
         let detector = Arc::clone(self);
         self.driver.runtime().spawn(async move {
@@ -383,71 +305,6 @@ impl Detector {
             wait.send(WaitEvent::Deadlock(cycle.to_error(wait.demand.name())));
         });
     }
-}
-
-/// What one round has found out.
-struct Ballot<'w> {
-    /// All notices under the keys that were read.
-    notices: Notices,
-    /// This client's waits for those keys.
-    waits: BTreeMap<WaitId, &'w Arc<LongWait>>,
-    /// Those whose present notices, and no others, were in the store before the reading.
-    may_conclude: BTreeSet<WaitId>,
-    /// Those whose place in the queue is unknown.
-    unconfirmed: BTreeSet<WaitId>,
-}
-
-impl Ballot<'_> {
-    /// Returns the keys that the members of a knot wait for, and the knot's checksum.
-    fn summarize(&self, knot: &Knot) -> (Arc<BTreeSet<LockKey>>, u64) {
-        let members = self.notices_of(knot);
-        let keys: BTreeSet<LockKey> = members.map(|(_, notice)| notice.wants).collect();
-
-        let shared = self.notices_of(knot).filter(|(key, _)| keys.contains(key));
-        let checksum = vote_for(shared);
-        (Arc::new(keys), checksum)
-    }
-
-    fn is_agreed(&self, knot: &Knot, keys: &BTreeSet<LockKey>, checksum: u64) -> bool {
-        let has_voted = |wait: &LongWait| {
-            let progress = wait.progress();
-            (progress.vote.as_ref()).is_some_and(|vote| vote.checksum == checksum)
-        };
-        let own_member = |id| self.waits.get(id);
-        if knot.waits.iter().all(|id| own_member(id).is_some()) {
-            return knot
-                .waits
-                .iter()
-                .filter_map(own_member)
-                .all(|wait| has_voted(wait));
-        }
-
-        // This client's votes must have been in the store before it read the others. Two clients
-        // could otherwise each see an outdated vote of the other, and choose two victims.
-        let mut own = knot.waits.iter().filter_map(own_member);
-        let mut shared = self.notices_of(knot).filter(|(key, _)| keys.contains(key));
-        own.all(|wait| has_voted(wait) && self.may_conclude.contains(&wait.id))
-            && shared.all(|(_, notice)| notice.vote == Some(checksum))
-    }
-
-    fn notices_of(&self, knot: &Knot) -> impl Iterator<Item = (LockKey, &WaitNotice)> {
-        each_notice(&self.notices).filter(|(_, notice)| knot.waits.contains(&notice.wait))
-    }
-}
-
-fn cast_vote(wait: &LongWait, vote: Option<Vote>) {
-    let mut progress = wait.progress();
-    let checksum = |vote: &Option<Vote>| vote.as_ref().map(|vote| vote.checksum);
-
-    // A victim that voted for another knot could let that choose a second one.
-    if !progress.is_victim && checksum(&progress.vote) != checksum(&vote) {
-        progress.vote = vote;
-        progress.shown_cycle = None;
-    }
-}
-
-fn has_lasted(vote: Option<&Vote>, now: Instant) -> bool {
-    vote.is_some_and(|vote| now.since(vote.cast_at) >= LIKELY_CYCLE_DELAY)
 }
 
 /// Lets each wait post the shared holds, and the place in its queue, that a waiter has asked about.

@@ -3,10 +3,11 @@
 //! An acquire that has waited for a second becomes a `long_wait`. Its `caller` says which holds it
 //! blocks, and `outer_runs` adds those of a `leasehold run` above the process. The client's
 //! `detector` posts that as `notice`s on the store's `board`, follows those of other clients, and
-//! lets the core decide. `holder_warnings` covers the waits that are in no cycle.
+//! lets the core and a `ballot` decide. `holder_warnings` covers the waits that are in no cycle.
 //!
 //! No error in here reaches a wait or a hold. It only leaves a deadlock undetected.
 
+mod ballot;
 mod board;
 mod caller;
 mod cycle;
