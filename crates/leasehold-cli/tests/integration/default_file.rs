@@ -57,6 +57,23 @@ fn holder_outlasts_a_temporary_state_directory() {
     }
 }
 
+#[test]
+fn holder_outlasts_a_temporary_home() {
+    let dir = TestDir::new();
+    let reserve_in = |sandbox: &str| {
+        let mut command = without_url(&dir, SHELL, "acquire backup -q --ttl 10m --wait 0s");
+        fs::create_dir_all(dir.path(sandbox).join("home")).unwrap();
+        command.env("TMPDIR", dir.path(sandbox));
+        command.env("HOME", dir.path(sandbox).join("home"));
+        code(&command.output().unwrap())
+    };
+    assert_eq!(reserve_in("first"), 0);
+
+    fs::remove_dir_all(dir.path("first")).unwrap();
+
+    assert_eq!(reserve_in("second"), 75);
+}
+
 /// Creates the file under `state_home`, as for a user whose home is not writable.
 fn reserve_without_home(dir: &TestDir, state_home: Option<&str>) {
     fs::write(dir.path("file"), "").unwrap();

@@ -64,6 +64,12 @@ fn prefers_plain(own: &Path, plain: &Path) -> bool {
 
 /// True if a new database can be created at `plain`, and every process that sees `own` can reach it.
 fn is_home_suitable(own: &Path, plain: &Path) -> bool {
+    // A sandbox may as well have a temporary `HOME`, and keep `XDG_STATE_HOME`.
+    let temporary = env::temp_dir();
+    if plain.starts_with(&temporary) && !own.starts_with(&temporary) {
+        return false;
+    }
+
     let home = nearest_existing(plain);
     if !home.is_dir() || files::check_access(home).is_err() {
         return false;
