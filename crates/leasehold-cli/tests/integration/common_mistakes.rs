@@ -275,16 +275,16 @@ fn run_works_with_process_group_outside_pid_namespace() {
 }
 
 #[test]
-fn nested_run_with_different_url_for_same_store_warns() {
+fn nested_run_with_different_url_for_same_store_is_a_deadlock() {
     let dir = TestDir::new();
     let inner = format!(
         "leasehold run a --ttl 1s --wait 3s --url '{}?fs=any' -- true",
         dir.url()
     );
     let output = run_shell(&dir, "sh", &format!("leasehold run a -- {inner}"));
-    assert_eq!(code(&output), 75, "{output:?}");
+    assert_eq!(code(&output), 76, "{output:?}");
     assert!(
-        err(&output).contains("held by the `leasehold run` that started this command"),
+        err(&output).contains("held by the `leasehold run` that started this process"),
         "{output:?}"
     );
 }
@@ -449,14 +449,15 @@ fn renew_reuses_ttl_and_prints_remaining_time() {
 }
 
 #[test]
-fn acquire_warns_if_enclosing_run_holds_the_lock() {
+fn acquire_fails_only_for_the_lock_of_its_enclosing_run() {
     let dir = TestDir::new();
     let script =
         "$LEASEHOLD acquire x --ttl 1s --wait 3s; $LEASEHOLD acquire y --wait 0s >/dev/null";
     let output = dir.output(&["run", "x", "--", "sh", "-c", script]);
     assert_eq!(code(&output), 0, "{output:?}");
-    let warning = "leasehold: warning: x is held by the `leasehold run` that started this command";
-    assert_eq!(err(&output).matches(warning).count(), 1, "{output:?}");
+    let error =
+        "leasehold: deadlock: \"x\" is held by the `leasehold run` that started this process";
+    assert_eq!(err(&output).matches(error).count(), 1, "{output:?}");
 }
 
 #[test]
