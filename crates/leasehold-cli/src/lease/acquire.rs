@@ -5,7 +5,6 @@
 //! candidate of `elect`, for which a long wait is normal.
 
 use super::lock::{CapacityWarning, build_lock};
-use super::nested;
 use super::pool::PoolRequest;
 use crate::args::options::{LockOptions, Wait, WaitOptions};
 use crate::os::now;
@@ -20,7 +19,7 @@ use crate::store::client::{disconnect, timeout_after_pause};
 use crate::store::outages::OutageReporter;
 use crate::store::unreached::UnreachedWarning;
 use leasehold::internal::{
-    Caller, CallerFacts, FirstPause, HoldRef, Notice, PoolMembers, slow_lookup,
+    Caller, CallerFacts, FirstPause, HoldRef, Notice, OuterRuns, PoolMembers, slow_lookup,
 };
 use leasehold::{
     Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, EventKind, Guard, Inspection,
@@ -37,9 +36,12 @@ use tokio::time::{sleep, timeout};
 
 const WAIT_MESSAGE_DELAY: Duration = Duration::from_millis(300);
 
-/// How long a wait lasts before it is reported to monitors as blocked. The first delay applies if
-/// it keeps other locks held, its own or those of an outer run, and the second if it does not.
-const BLOCKED_NOTICE_DELAY: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(60)];
+/// How often a wait checks whether to report to monitors that it is blocked. It does if it keeps
+/// other locks held: its own, or those of an outer run that waits for it.
+const BLOCKED_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long any other wait lasts before it does.
+const BLOCKED_NOTICE_DELAY: Duration = Duration::from_secs(60);
 
 /// How far a request to an unresponsive store may exceed `--wait`. Client shutdown adds 200 ms.
 const MAX_OVERRUN: Duration = Duration::from_millis(600);
@@ -232,10 +234,9 @@ impl<'a> LockClient<'a> {
             }
         };
 
-        let holds_nothing = is_first && nested::outer_locks().is_empty();
         let granted = tokio::select! {
             granted = report_wait(request, self.store, name, &client, acquiring) => granted?,
-            never = post_blocked(&client, BLOCKED_NOTICE_DELAY[usize::from(holds_nothing)]), if !request.is_candidate => match never {},
+            never = post_blocked(&client, !is_first), if !request.is_candidate => match never {},
             Some(error) = self.fatal.recv() => return Err(error.into()),
         };
         if let Some(guard) = granted {
@@ -489,9 +490,17 @@ async fn report_wait<T>(
     }
 }
 
-/// Notifies monitors after `delay`, and until dropped, that this waiter is blocked, not a standby.
-async fn post_blocked(client: &Client, delay: Duration) -> Infallible {
-    sleep(delay).await;
+/// Notifies monitors after a while, and until dropped, that this waiter is blocked, not a standby.
+async fn post_blocked(client: &Client, has_locks: bool) -> Infallible {
+    let deadline = now() + BLOCKED_NOTICE_DELAY;
+    let blocks_run = || OuterRuns::of_this_process().is_some_and(|runs| runs.await_process());
+    loop {
+        sleep(BLOCKED_CHECK_INTERVAL).await;
+        if has_locks || blocks_run() || now() >= deadline {
+            break;
+        }
+    }
+
     let _posted = client.publish_notice(Notice::Blocked).await;
     pending().await
 }

@@ -114,7 +114,8 @@ impl OuterRuns {
         (!locks.is_empty()).then(|| Arc::new(OuterRuns { locks }))
     }
 
-    pub(crate) fn of_this_process() -> Option<&'static Arc<OuterRuns>> {
+    /// Like [`OuterRuns::of_process`], for this one.
+    pub fn of_this_process() -> Option<&'static Arc<OuterRuns>> {
         static RUNS: LazyLock<Option<Arc<OuterRuns>>> = LazyLock::new(|| {
             std::env::var_os(HELD_VARIABLE)?;
             OuterRuns::of_process(std::process::id())
@@ -125,6 +126,11 @@ impl OuterRuns {
     /// True if one of the runs holds a lock of this name, in any store.
     pub fn has(&self, name: &ResourceName) -> bool {
         self.locks.contains_key(name)
+    }
+
+    /// True if one of the runs now does nothing but wait for the process.
+    pub fn await_process(&self) -> bool {
+        self.locks().any(RunLock::awaits_process)
     }
 
     pub(super) fn locks(&self) -> impl Iterator<Item = &RunLock> {
