@@ -116,6 +116,14 @@ fn behind(claim: u64, left: u64) -> Blocker {
     Blocker::mutex(Some(id(claim)), Some(ms(left)))
 }
 
+/// Like [`behind`], if the lock is in use with several permits.
+fn behind_permits(claim: u64, left: u64) -> Blocker {
+    Blocker {
+        has_permits: true,
+        ..behind(claim, left)
+    }
+}
+
 #[test]
 fn release_grants_first_waiter_until_its_entry_expires() {
     let mut table = Table::new(0);
@@ -427,11 +435,11 @@ fn holders_are_longest_prefix_that_fits() {
     assert_eq!(claim(&mut table, 0, &permits(1, 2, 3)), granted(1, 1));
     assert_eq!(
         claim(&mut table, 0, &permits(2, 2, 3)),
-        ClaimReply::Queued(behind(1, 400))
+        ClaimReply::Queued(behind_permits(1, 400))
     );
     assert_eq!(
         claim(&mut table, 0, &permits(3, 1, 3)),
-        ClaimReply::Queued(behind(1, 400)),
+        ClaimReply::Queued(behind_permits(1, 400)),
         "no claim overtakes a waiter that does not fit"
     );
     let outcome = table.release(at(10), &name(), id(1), RELEASE);
@@ -464,7 +472,7 @@ fn claim_adapts_to_capacity_in_use() {
     assert_eq!(table.other_capacity(&name(), PermitRequest::MUTEX), None);
     assert_eq!(
         claim(&mut table, 0, &permits(3, 1, 10)),
-        ClaimReply::Queued(behind(1, 400))
+        ClaimReply::Queued(behind_permits(1, 400))
     );
     assert_eq!(table.inspect(at(0), &name()).holders.len(), 2);
 
@@ -491,11 +499,11 @@ fn mutex_acts_as_writer_among_readers() {
     claim(&mut table, 0, &permits(2, 1, 8));
     assert_eq!(
         claim(&mut table, 0, &mutex(3, 1)),
-        ClaimReply::Queued(behind(1, 400))
+        ClaimReply::Queued(behind_permits(1, 400))
     );
     assert_eq!(
         claim(&mut table, 0, &permits(4, 1, 8)),
-        ClaimReply::Queued(behind(1, 400))
+        ClaimReply::Queued(behind_permits(1, 400))
     );
     assert_eq!(table.release(at(1), &name(), id(1), RELEASE).grants, []);
     assert_eq!(
