@@ -219,8 +219,10 @@ impl Board {
 
         let parse = |holder: &ClaimInfo| {
             let is_other = holder.claim?.client() != self.driver.client_id();
-            let label = holder.client_info()?.label.as_deref()?;
-            WaitNotice::from_label(label).filter(|_| is_other && holder.state == ClaimState::Live)
+            if !is_other || holder.state != ClaimState::Live {
+                return None;
+            }
+            WaitNotice::from_label(holder.client_info()?.label.as_deref()?)
         };
         Some(holders.iter().filter_map(parse).collect())
     }

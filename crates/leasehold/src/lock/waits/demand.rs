@@ -82,9 +82,13 @@ impl Demand {
         match self {
             Demand::Lock { want, position, .. } => {
                 let is_large = want.is_exclusive() || want.permits() > 1;
-                position.claim().filter(|_| is_large && self.has_permits())
+                if !is_large || !self.has_permits() {
+                    return None;
+                }
+                position.claim()
             }
-            Demand::Pool(pool) => pool.turn.get().copied().filter(|_| pool.count > 1),
+            Demand::Pool(pool) if pool.count > 1 => pool.turn.get().copied(),
+            Demand::Pool(_) => None,
         }
     }
 
