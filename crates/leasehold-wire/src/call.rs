@@ -31,30 +31,42 @@ impl Call {
     pub fn args(&self) -> &[String] {
         &self.args
     }
+}
+
+/// The call of a script that writes a lock's key. Only [`LockCall::to_call`] makes it sendable, so
+/// that no caller can forget the lock's [copy](crate::copies).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LockCall(pub(crate) Call);
+
+impl LockCall {
+    /// Returns the script's name, for errors.
+    pub fn name(&self) -> &'static str {
+        self.0.script.name
+    }
 
     /// Lets grants skip the waiter of this [`claim`] call while its client is disconnected.
     #[must_use]
-    pub fn skippable(self) -> Call {
+    pub fn skippable(self) -> LockCall {
         self.with_wait_option("skippable")
     }
 
     /// Says that the client of this [`claim`] call gets no notifications.
     #[must_use]
-    pub fn polling(self) -> Call {
+    pub fn polling(self) -> LockCall {
         self.with_wait_option("polling")
     }
 
     /// Lets the waiter of this [`claim`] call join only a queue of fewer than `limit` claims.
     #[must_use]
-    pub fn with_queue_limit(self, limit: u32) -> Call {
+    pub fn with_queue_limit(self, limit: u32) -> LockCall {
         self.with_wait_option(&format!("limit={limit}"))
     }
 
-    fn with_wait_option(mut self, option: &str) -> Call {
+    fn with_wait_option(mut self, option: &str) -> LockCall {
         const WAIT: usize = 3;
 
-        if self.script.name == CLAIM.name && self.args[WAIT] != "0" {
-            self.args[WAIT].extend([" ", option]);
+        if self.name() == CLAIM.name && self.0.args[WAIT] != "0" {
+            self.0.args[WAIT].extend([" ", option]);
         }
         self
     }
@@ -63,16 +75,16 @@ impl Call {
     /// reject access to undeclared keys. Do not use this on a Cluster, which rejects a call while
     /// its declared keys are split between the two nodes of a migrating slot.
     #[must_use]
-    pub fn declaring_all_keys(mut self) -> Call {
+    pub fn declaring_all_keys(mut self) -> LockCall {
         // These are the positions of the queue and the counter in `renew`, and of the queue in
         // `record::create` and `record::edit`.
-        let key_args = match self.script.name {
+        let key_args = match self.name() {
             name if name == RENEW.name => 3..5,
             name if name == RECORD_CREATE.name || name == RECORD_EDIT.name => 4..5,
             _ => return self,
         };
 
-        self.keys.extend_from_slice(&self.args[key_args]);
+        self.0.keys.extend_from_slice(&self.0.args[key_args]);
         self
     }
 }
@@ -144,7 +156,7 @@ pub fn lock_value(claim: ClaimId, lock_delay: Duration) -> String {
 }
 
 /// Requests a lock with the claim script.
-pub fn claim(keys: Keys, claim: ClaimId, terms: LeaseTerms, options: ClaimOptions) -> Call {
+pub fn claim(keys: Keys, claim: ClaimId, terms: LeaseTerms, options: ClaimOptions) -> LockCall {
     let args = vec![
         claim.to_string(),
         keys.channels,
@@ -157,31 +169,36 @@ pub fn claim(keys: Keys, claim: ClaimId, terms: LeaseTerms, options: ClaimOption
         ceil_micros(terms.heartbeat_interval).to_string(),
     ];
 
-    Call {
+    LockCall(Call {
         script: &CLAIM,
         keys: vec![keys.lock, keys.queue, keys.places, keys.counter],
         args,
-    }
+    })
 }
 
 /// Like [`raise`] followed by [`claim`], in one call.
-pub fn raise_and_claim(keys: Keys, id: ClaimId, terms: LeaseTerms, options: ClaimOptions) -> Call {
+pub fn raise_and_claim(
+    keys: Keys,
+    id: ClaimId,
+    terms: LeaseTerms,
+    options: ClaimOptions,
+) -> LockCall {
     let mut call = claim(keys, id, terms, options);
-    call.args.push("raise".to_owned());
+    call.0.args.push("raise".to_owned());
     call
 }
 
 /// Releases a hold without a cooldown, and also notifies the waiter behind the new holder. See
 /// [`Push::NextInLine`](crate::Push::NextInLine).
-pub fn release_hot(keys: Keys, claim: ClaimId) -> Call {
+pub fn release_hot(keys: Keys, claim: ClaimId) -> LockCall {
     let keep = Duration::ZERO;
     let mut call = release(keys, claim, ReleaseMode::Own { keep });
-    call.args.push("hot".to_owned());
+    call.0.args.push("hot".to_owned());
     call
 }
 
 /// Releases a hold or a queue entry.
-pub fn release(keys: Keys, claim: ClaimId, mode: ReleaseMode) -> Call {
+pub fn release(keys: Keys, claim: ClaimId, mode: ReleaseMode) -> LockCall {
     let mut args = vec![lock_value(claim, Duration::ZERO), keys.channels];
     match mode {
         ReleaseMode::Own { keep } if keep.is_zero() => {}
@@ -192,11 +209,11 @@ pub fn release(keys: Keys, claim: ClaimId, mode: ReleaseMode) -> Call {
         ReleaseMode::RevokeNow => args.push("now".to_owned()),
     }
 
-    Call {
+    LockCall(Call {
         script: &RELEASE,
         keys: vec![keys.lock, keys.queue, keys.places, keys.counter],
         args,
-    }
+    })
 }
 
 /// Releases holds that have no waiter, lock delay or cooldown. Each is a lock's key and its claim.
@@ -214,8 +231,8 @@ pub fn release_batch(holds: impl IntoIterator<Item = (String, ClaimId)>) -> Call
 
 /// Renews a lease, and reserves up to `tokens` spare tokens for hand-offs within the client.
 ///
-/// The queue and the counter are arguments instead of keys: see `Call::declaring_all_keys`.
-pub fn renew(keys: Keys, claim: ClaimId, terms: LeaseTerms, tokens: u32) -> Call {
+/// The queue and the counter are arguments instead of keys: see `LockCall::declaring_all_keys`.
+pub fn renew(keys: Keys, claim: ClaimId, terms: LeaseTerms, tokens: u32) -> LockCall {
     let args = vec![
         claim.to_string(),
         ceil_millis(terms.ttl).to_string(),
@@ -225,11 +242,11 @@ pub fn renew(keys: Keys, claim: ClaimId, terms: LeaseTerms, tokens: u32) -> Call
         tokens.to_string(),
     ];
 
-    Call {
+    LockCall(Call {
         script: &RENEW,
         keys: vec![keys.lock],
         args,
-    }
+    })
 }
 
 /// Renews holds that have no lock delay. Each is a lock's key, its claim and its TTL. The reply lists
@@ -467,7 +484,7 @@ mod tests {
         let keys = Space::new("p:")
             .unwrap()
             .keys(&ResourceName::new("a").unwrap());
-        let args = |mode| release(keys.clone(), ClaimId::new(1, 2), mode).args()[2..].to_vec();
+        let args = |mode| release(keys.clone(), ClaimId::new(1, 2), mode).0.args()[2..].to_vec();
 
         assert_eq!(
             args(ReleaseMode::Own {
@@ -529,7 +546,7 @@ mod tests {
             "00000000000000010000000000000002+"
         );
         assert_eq!(
-            renew(keys.clone(), ClaimId::new(1, 2), terms(), 0).args()[1..3],
+            renew(keys.clone(), ClaimId::new(1, 2), terms(), 0).0.args()[1..3],
             ["10000", "5"]
         );
 
@@ -541,7 +558,7 @@ mod tests {
         };
         let claim = claim(keys, ClaimId::new(1, 2), terms(), options);
         assert_eq!(
-            claim.args()[2..],
+            claim.0.args()[2..],
             ["7", "1", "10000", "5", "16", "6000000", "2000000"]
         );
     }

@@ -1,7 +1,7 @@
 //! The *copies* of the locks, on a server that evicts keys when its memory is full.
 //!
 //! Every lock has an expiry, which makes it a candidate for eviction. Its copy is a field of a hash
-//! that has none. [`Call::with_copies`] wraps a script, which then first restores a missing lock from
+//! that has none. [`LockCall::to_call`] wraps a script, which then first restores a missing lock from
 //! its copy, and afterwards saves what it has written. Only a server that has evicted some key
 //! restores a lock, so that `DEL` still frees one on all others. A server also restores what another
 //! run has saved, since that one may have evicted it.
@@ -15,10 +15,11 @@
 //! which opens a [recovery](crate::recovery). A Cluster has a hash for each slot in use, whose absence
 //! proves nothing.
 
-use crate::call::Call;
+use crate::call::{Call, LockCall};
 use crate::keys::RecoveryKeys;
 use crate::reply::{LockState, Reply, to_lock_state};
 use crate::scripts::RESTORE;
+use std::borrow::Cow;
 
 /// The field of the hash that describes the hash itself.
 pub const STATE_FIELD: &str = "";
@@ -26,47 +27,58 @@ pub const STATE_FIELD: &str = "";
 /// How many characters of the server's `run_id` a copy has.
 const RUN_LENGTH: usize = 12;
 
-/// Where a script keeps its copies.
+/// How a script keeps its copies.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CopyKeys {
-    /// The hash.
-    pub copies: String,
+pub struct Copies<'a> {
+    /// The key of the hash.
+    pub hash: String,
     /// The keys of the recovery that a missing hash opens. `None` on a Cluster.
     pub recovery: Option<RecoveryKeys>,
+    /// The server's `run_id`.
+    pub run_id: &'a str,
+    /// True for the renewal of a detached hold.
+    pub is_detached: bool,
 }
 
-impl Call {
-    /// Makes a script that writes locks keep their copies. Call this last, since it appends keys and
-    /// arguments. `is_detached` is true for the renewal of a detached hold.
-    #[must_use]
-    pub fn with_copies(mut self, keys: CopyKeys, run_id: &str, is_detached: bool) -> Call {
-        let Some(script) = self.script.with_copies else {
-            return self;
-        };
-        let [first_lock, last_lock] = if self.script.name == RESTORE.name {
-            [3, self.keys.len()]
-        } else {
-            [1, 1]
-        };
+impl LockCall {
+    /// Returns the call to send. `copies` may be `None` only if the server has no copy of the lock,
+    /// since the script would otherwise leave an outdated one.
+    pub fn to_call(&self, copies: Option<Copies<'_>>) -> Cow<'_, Call> {
+        match copies {
+            Some(copies) => Cow::Owned(with_copies(self.0.clone(), copies)),
+            None => Cow::Borrowed(&self.0),
+        }
+    }
+}
 
-        // A Cluster would reject a call whose declared keys are split by a migration.
-        let undeclared = match keys.recovery {
-            Some(RecoveryKeys { counter, state, .. }) => {
-                self.keys.extend([keys.copies, counter, state]);
-                String::new()
-            }
-            None => keys.copies,
-        };
-        let mark = if is_detached { "d" } else { "l" };
-        self.args.extend([
-            undeclared,
-            first_lock.to_string(),
-            last_lock.to_string(),
-            run_id.chars().take(RUN_LENGTH).collect(),
-            mark.to_owned(),
-        ]);
+fn with_copies(mut call: Call, copies: Copies<'_>) -> Call {
+    let [first_lock, last_lock] = if call.script.name == RESTORE.name {
+        [3, call.keys.len()]
+    } else {
+        [1, 1]
+    };
 
-        Call { script, ..self }
+    // A Cluster would reject a call whose declared keys are split by a migration.
+    let undeclared = match copies.recovery {
+        Some(RecoveryKeys { counter, state, .. }) => {
+            call.keys.extend([copies.hash, counter, state]);
+            String::new()
+        }
+        None => copies.hash,
+    };
+    let mark = if copies.is_detached { "d" } else { "l" };
+    call.args.extend([
+        undeclared,
+        first_lock.to_string(),
+        last_lock.to_string(),
+        copies.run_id.chars().take(RUN_LENGTH).collect(),
+        mark.to_owned(),
+    ]);
+
+    let variant = call.script.with_copies;
+    Call {
+        script: variant.expect("each script that writes locks has this variant"),
+        ..call
     }
 }
 

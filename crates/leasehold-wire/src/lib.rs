@@ -21,9 +21,9 @@ mod reply;
 mod scripts;
 
 pub use call::{
-    Call, Change, ClientRegistry, Detach, HoldState, NativeClaim, claim, detach, forget, inspect,
-    lock_value, raise, raise_and_claim, raise_to, raise_unless_low, registry, registry_claim,
-    registry_field, release, release_batch, release_hot, renew, renew_batch,
+    Call, Change, ClientRegistry, Detach, HoldState, LockCall, NativeClaim, claim, detach, forget,
+    inspect, lock_value, raise, raise_and_claim, raise_to, raise_unless_low, registry,
+    registry_claim, registry_field, release, release_batch, release_hot, renew, renew_batch,
 };
 pub use cluster::SlotRange;
 pub use keys::{Keys, PrefixError, RecoveryKeys, SLOTS, Space, slot};

@@ -8,7 +8,7 @@
 //! waiters queue so that one of them at a time requests votes. The *membership* is each node's
 //! record of its quorum, which keeps a node from voting while it may have forgotten earlier votes.
 
-use crate::call::{Call, ceil_millis};
+use crate::call::{Call, LockCall, ceil_millis};
 use crate::keys::{Keys, Space, slot};
 use crate::reply::{Malformed, Reply, malformed};
 use crate::scripts::{QUORUM_JOIN, QUORUM_RELEASE, QUORUM_RENEW, QUORUM_VOTE};
@@ -189,7 +189,7 @@ pub fn gate_claim(
     claim: ClaimId,
     terms: LeaseTerms,
     options: ClaimOptions,
-) -> Call {
+) -> LockCall {
     let terms = LeaseTerms {
         ttl: terms.entry_ttl,
         lock_delay: Duration::ZERO,

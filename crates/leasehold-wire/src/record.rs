@@ -6,7 +6,7 @@
 //! which is both the record's version and the first token that the write may issue. The times in
 //! the text are offsets from its *base time*, an instant on the server's clock.
 
-use crate::call::{Call, ceil_micros, ceil_millis};
+use crate::call::{Call, LockCall, ceil_micros, ceil_millis};
 use crate::keys::Keys;
 use crate::reply::{Malformed, Reply, malformed, parse_pttl};
 use crate::scripts::{RECORD_CREATE, RECORD_EDIT, RECORD_SWAP};
@@ -28,7 +28,7 @@ pub struct NewRecord<'a> {
 
 /// Writes the record of a free lock, or appends a queue entry to an existing record. If both texts
 /// are empty, it only reads.
-pub fn create(keys: Keys, new: NewRecord<'_>) -> Call {
+pub fn create(keys: Keys, new: NewRecord<'_>) -> LockCall {
     let args = vec![
         new.text.to_owned(),
         new.place.to_owned(),
@@ -38,15 +38,15 @@ pub fn create(keys: Keys, new: NewRecord<'_>) -> Call {
         keys.channels,
     ];
 
-    Call {
+    LockCall(Call {
         script: &RECORD_CREATE,
         keys: vec![keys.lock, keys.counter],
         args,
-    }
+    })
 }
 
 /// Executes an edit, whose record for a free lock lives for `new_life`.
-pub fn edit(keys: Keys, edit: &Edit, new_life: Duration) -> Call {
+pub fn edit(keys: Keys, edit: &Edit, new_life: Duration) -> LockCall {
     let mut args = vec![
         edit.new_record.clone(),
         edit.capacity.to_string(),
@@ -78,11 +78,11 @@ pub fn edit(keys: Keys, edit: &Edit, new_life: Duration) -> Call {
         ));
     }
 
-    Call {
+    LockCall(Call {
         script: &RECORD_EDIT,
         keys: vec![keys.lock, keys.counter],
         args,
-    }
+    })
 }
 
 /// A compare-and-swap of a record.
@@ -116,7 +116,7 @@ pub fn swap<'a>(
     keys: Keys,
     change: RecordSwap<'_>,
     messages: impl Iterator<Item = RecordMessage<'a>>,
-) -> Call {
+) -> LockCall {
     let mut args = vec![
         change.write.to_string(),
         change
@@ -138,11 +138,11 @@ pub fn swap<'a>(
         args.extend([format!("{client:016x}"), text.to_owned(), token.to_string()]);
     }
 
-    Call {
+    LockCall(Call {
         script: &RECORD_SWAP,
         keys: vec![keys.lock, keys.counter],
         args,
-    }
+    })
 }
 
 /// The outcome of a write.

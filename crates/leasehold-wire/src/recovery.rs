@@ -34,7 +34,7 @@
 //! counter that issues no tokens, and a hash, both in one of its slots. Clients then pause by
 //! themselves, and raise no slot's counter meanwhile, so that it can stand in for `found`.
 
-use crate::call::{Call, ceil_millis};
+use crate::call::{Call, LockCall, ceil_millis};
 use crate::keys::{RecoveryKeys, Space};
 use crate::reply::{Malformed, Reply, malformed};
 use crate::scripts::{RECOVERY_CLOSE, RECOVERY_OPEN, RESTORE};
@@ -163,7 +163,7 @@ pub enum RestoreKind {
 
 /// Writes holds back, if the recovery `id` is open. On a Cluster, there is no `id`, and all holds
 /// must be in one slot.
-pub fn restore(space: &Space, keys: &RecoveryKeys, id: Option<u64>, holds: &[Restore]) -> Call {
+pub fn restore(space: &Space, keys: &RecoveryKeys, id: Option<u64>, holds: &[Restore]) -> LockCall {
     let mut call = Call {
         script: &RESTORE,
         keys: vec![keys.counter.clone(), keys.state.clone()],
@@ -191,7 +191,7 @@ pub fn restore(space: &Space, keys: &RecoveryKeys, id: Option<u64>, holds: &[Res
             "{state} {claim} {token} {left_ms} {delay_ms} {permits} {capacity}"
         ));
     }
-    call
+    LockCall(call)
 }
 
 /// What has become of a [`Restore`].

@@ -93,6 +93,7 @@ impl Interruption {
         }
 
         let call = release(keys, claim, ReleaseMode::RevokeNow);
+        let call = call.to_call(None);
         let head = [
             "EVAL".into(),
             call.script.source.into(),

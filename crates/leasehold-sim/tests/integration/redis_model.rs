@@ -122,6 +122,7 @@ fn lock_script() -> impl Strategy<Value = Vec<String>> {
             5 => release(keys, id, ReleaseMode::RevokeNow),
             _ => release(keys, id, ReleaseMode::Own { keep: day * days }),
         };
+        let call = call.to_call(None);
         let head = [
             "EVAL".to_owned(),
             call.script.source.to_owned(),

@@ -4,8 +4,8 @@ use crate::support::{Connection, Server};
 use leasehold_core::{ClaimId, ClaimOptions, LeaseTerms, ReleaseMode, ReqNo, ResourceName};
 use leasehold_wire::recovery::MIN_COUNTER;
 use leasehold_wire::{
-    Call, ClaimOutcome, Keys, LockView, Push, ReleaseOutcome, RenewOutcome, Reply, Space, claim,
-    inspect, raise, release, renew,
+    ClaimOutcome, Keys, LockCall, LockView, Push, ReleaseOutcome, RenewOutcome, Reply, Space,
+    claim, inspect, raise, release, renew,
 };
 use std::time::Duration;
 
@@ -577,7 +577,7 @@ fn queue_limit_holds_behind_a_waiter_that_does_not_listen() {
     };
 
     // One client cannot subscribe, and the other has subscribed through a proxy.
-    for as_new_client in [Call::polling, Call::skippable] {
+    for as_new_client in [LockCall::polling, LockCall::skippable] {
         let mut lock = Lock::held_by_first_claim();
 
         for serial in [2, 3] {

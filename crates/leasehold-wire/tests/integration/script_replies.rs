@@ -3,7 +3,7 @@
 //! In the tables, `A` is the claim that makes the request, and `B` is another client's. `H` is a
 //! lock delay of an hour, and `LONG` one that is longer than what is left of the key. `T` is the first token.
 
-use crate::support::{Connection, Server, to_text};
+use crate::support::{Connection, Server, ToCall, to_text};
 use leasehold_core::ReleaseMode::{Revoke, RevokeNow};
 use leasehold_core::{ClaimId, ClaimOptions, LeaseTerms, ReleaseMode, ReqNo, ResourceName};
 use leasehold_wire::quorum::{
@@ -12,7 +12,7 @@ use leasehold_wire::quorum::{
 };
 use leasehold_wire::recovery::MIN_COUNTER;
 use leasehold_wire::{
-    Call, Keys, Push, Reply, Space, claim, probe, raise, raise_and_claim, raise_to, release,
+    Keys, LockCall, Push, Reply, Space, claim, probe, raise, raise_and_claim, raise_to, release,
     release_batch, release_hot, renew, renew_batch,
 };
 use std::time::Duration;
@@ -77,7 +77,7 @@ impl Lock {
         }
     }
 
-    fn claim(&self, id: ClaimId, wait: bool) -> Call {
+    fn claim(&self, id: ClaimId, wait: bool) -> LockCall {
         claim(
             self.keys.clone(),
             id,
@@ -96,7 +96,7 @@ impl Lock {
     }
 
     /// Returns the reply's code, the lock with its hours left, and the messages.
-    fn outcome(&mut self, call: &Call) -> String {
+    fn outcome(&mut self, call: &impl ToCall) -> String {
         let reply = to_text(&self.connection.try_call(call));
         let lock = match self.connection.text(&["GET", &self.keys.lock]).as_str() {
             "" => "free".to_owned(),
@@ -373,13 +373,14 @@ fn holder_that_cannot_be_notified_is_not_removed_at_once() {
         .send(&["ACL", "SETUSER", "default", "-publish"]);
     assert!(matches!(lock.connection.call(&probe), Reply::Bytes(_)));
 
+    let revoke = |mode| {
+        release(lock.keys.clone(), A, mode)
+            .to_call(None)
+            .into_owned()
+    };
     for (value, call, expected) in [
-        (
-            "A+0",
-            release(lock.keys.clone(), A, RevokeNow),
-            "NOPUBLISH, A+0 3h",
-        ),
-        ("A+0", release(lock.keys.clone(), A, Revoke), "1, !A+0 3h"),
+        ("A+0", revoke(RevokeNow), "NOPUBLISH, A+0 3h"),
+        ("A+0", revoke(Revoke), "1, !A+0 3h"),
         (
             "A+0@5",
             quorum_release(&lock.quorum, A, None, RevokeNow),

@@ -2,7 +2,8 @@
 
 use leasehold_testkit::process::free_port;
 use leasehold_testkit::redis::RedisServer;
-use leasehold_wire::{Call, Reply};
+use leasehold_wire::{Call, LockCall, Reply};
+use std::borrow::Cow;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::thread::sleep;
@@ -89,9 +90,10 @@ pub struct Connection {
 
 impl Connection {
     /// Calls a script, which must succeed.
-    pub fn call(&mut self, call: &Call) -> Reply {
+    pub fn call(&mut self, call: &impl ToCall) -> Reply {
         match self.try_call(call) {
             Reply::Error(code, detail) => {
+                let call = call.to_plain_call();
                 panic!(
                     "{code} {detail}: {} {:?} {:?}",
                     call.script.name,
@@ -104,7 +106,8 @@ impl Connection {
     }
 
     /// Calls a script.
-    pub fn try_call(&mut self, call: &Call) -> Reply {
+    pub fn try_call(&mut self, call: &impl ToCall) -> Reply {
+        let call = call.to_plain_call();
         let count = call.keys().len().to_string();
         let params = call.keys().iter().chain(call.args()).map(String::as_str);
 
@@ -181,6 +184,24 @@ impl Connection {
             ),
             _ => panic!("invalid RESP: {line:?}"),
         }
+    }
+}
+
+/// A script call of either type.
+pub trait ToCall {
+    /// Returns the call for a server that keeps no copies.
+    fn to_plain_call(&self) -> Cow<'_, Call>;
+}
+
+impl ToCall for Call {
+    fn to_plain_call(&self) -> Cow<'_, Call> {
+        Cow::Borrowed(self)
+    }
+}
+
+impl ToCall for LockCall {
+    fn to_plain_call(&self) -> Cow<'_, Call> {
+        self.to_call(None)
     }
 }
 

@@ -8,7 +8,7 @@ use crate::support::redis_client::{Client, NO_COOLDOWN, eventually, long_terms, 
 use leasehold::ClaimId;
 use leasehold::engine::Operation;
 use leasehold_core::{ClaimOptions, ReleaseReply, RenewReply, ReqNo};
-use leasehold_wire::{Call, Space, claim, raise, release};
+use leasehold_wire::{LockCall, Space, claim, raise, release};
 use rustix::event::{PollFd, PollFlags, epoll, poll};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -49,7 +49,8 @@ impl RawClient {
         self.stream.write_all(request.as_bytes()).unwrap();
     }
 
-    fn call(&mut self, call: &Call) {
+    fn call(&mut self, call: &LockCall) {
+        let call = call.to_call(None);
         let key_count = call.keys().len().to_string();
         let params = call.keys().iter().chain(call.args()).map(String::as_str);
         let args: Vec<&str> = ["EVAL", call.script.source, &key_count]
@@ -90,7 +91,7 @@ fn space() -> Space {
     Space::new(Space::DEFAULT_PREFIX).unwrap()
 }
 
-fn claim_call(claim_id: ClaimId) -> Call {
+fn claim_call(claim_id: ClaimId) -> LockCall {
     let options = ClaimOptions {
         no: ReqNo(1),
         first: true,

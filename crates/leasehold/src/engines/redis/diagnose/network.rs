@@ -136,6 +136,7 @@ async fn claim_and_release(server: &Server) -> Result<bool, Error> {
         keep: Duration::ZERO,
     };
     let release = release(server.keys(), ClaimId::new(server.client, 1), mode);
+    let release = release.to_call(None);
     // Take the key and the value from the release, so that it finds the lock that `SET` writes.
     let lock = &release.keys()[0];
     let value = &release.args()[0];

@@ -332,7 +332,7 @@ impl Locks {
                             keep: Duration::ZERO,
                         },
                     );
-                    let call = locks.with_copies(&request.resource, call);
+                    let call = locks.prepare(&request.resource, &call);
                     let released = locks.eval(&conn, &call, request.deadline).await;
 
                     let error = raised.err().unwrap_or_else(|| {

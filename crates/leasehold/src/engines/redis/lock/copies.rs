@@ -13,9 +13,10 @@ use crate::engines::redis::transport::node::Node;
 use crate::engines::redis::transport::script::single_reply;
 use crate::engines::redis::transport::servers::Servers;
 use leasehold_core::{Instant, ResourceName};
-use leasehold_wire::copies::{CopyKeys, LockCopy, STATE_FIELD};
-use leasehold_wire::{Call, Record};
+use leasehold_wire::copies::{Copies, LockCopy, STATE_FIELD};
+use leasehold_wire::{Call, LockCall, Record};
 use redis::cmd;
+use std::borrow::Cow;
 use std::sync::Arc;
 
 /// No server has this `run_id`, so a copy with it is always restored.
@@ -36,33 +37,40 @@ impl Locks {
         }
     }
 
-    /// Makes a script keep the lock's copy, if its server needs one.
-    pub(super) fn with_copies(&self, resource: &ResourceName, call: Call) -> Call {
-        self.with_marked_copies(resource, call, false)
+    /// Makes a script on a lock's key sendable. It keeps the lock's copy, if its server needs one.
+    /// The locks of one call must be in the slot of `resource`.
+    pub(crate) fn prepare<'c>(&self, resource: &ResourceName, call: &'c LockCall) -> Cow<'c, Call> {
+        self.prepare_with_mark(resource, call, false)
     }
 
-    /// Like [`Locks::with_copies`], for a script that serves `request`.
-    pub(super) fn with_copies_for(&self, request: &Request, call: Call) -> Call {
+    /// Like [`Locks::prepare`], for a script that serves `request`.
+    pub(crate) fn prepare_for<'c>(&self, request: &Request, call: &'c LockCall) -> Cow<'c, Call> {
         let is_detached = matches!(request.operation, Operation::Renew { detached: true, .. });
-        self.with_marked_copies(&request.resource, call, is_detached)
+        self.prepare_with_mark(&request.resource, call, is_detached)
     }
 
-    fn with_marked_copies(&self, resource: &ResourceName, call: Call, is_detached: bool) -> Call {
+    fn prepare_with_mark<'c>(
+        &self,
+        resource: &ResourceName,
+        call: &'c LockCall,
+        is_detached: bool,
+    ) -> Cow<'c, Call> {
         // A read-only client has no recoveries, and restores nothing.
         let (Some(node), Some(_)) = (self.node_with_copies(resource), self.recovery.get()) else {
-            return call;
+            return call.to_call(None);
         };
 
-        let keys = CopyKeys {
-            copies: self.space.copies(resource),
+        let conn = node.driver_conn().ok();
+        let run_id = conn.as_ref().and_then(|conn| conn.run_id());
+        call.to_call(Some(Copies {
+            hash: self.space.copies(resource),
             recovery: match &self.servers {
                 Servers::One(node) => Some(self.space.recovery(node.target.db)),
                 Servers::Cluster(_) => None,
             },
-        };
-        let conn = node.driver_conn().ok();
-        let run_id = conn.as_ref().and_then(|conn| conn.run_id());
-        call.with_copies(keys, run_id.unwrap_or(UNKNOWN_RUN), is_detached)
+            run_id: run_id.unwrap_or(UNKNOWN_RUN),
+            is_detached,
+        }))
     }
 
     /// Like [`read_lock`], but shows an evicted lock as a script would restore it. Writes nothing.

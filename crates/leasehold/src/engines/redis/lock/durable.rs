@@ -11,7 +11,7 @@ use crate::engines::redis::transport::confirmations::{Interest, IsPatient, OnCon
 use crate::engines::redis::transport::servers::Servers;
 use crate::error::Error;
 use leasehold_core::{Confirmation, Instant, ResourceName};
-use leasehold_wire::{Call, RenewOutcome, Reply, renew};
+use leasehold_wire::{Call, LockCall, RenewOutcome, Reply, renew};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -88,14 +88,20 @@ impl Locks {
     pub(crate) fn call_durably(
         self: &Arc<Locks>,
         request: Request,
-        call: Call,
+        call: LockCall,
         on_done: OnConfirmed,
     ) {
         // After a failover, the new primary may have the same claim, but a counter below the token
         // that the old primary gave it.
         let seen = self.seen_token(&request.resource);
         let raise = self.raise_call(&request.resource, seen);
+        let call = self.prepare_confirmation(&request, call);
         self.confirm(request, vec![call, raise], on_done);
+    }
+
+    pub(super) fn prepare_confirmation(&self, request: &Request, call: LockCall) -> Call {
+        let call = self.declare_keys(call);
+        self.prepare_for(request, &call).into_owned()
     }
 
     fn confirm(self: &Arc<Locks>, request: Request, calls: Vec<Call>, on_done: OnConfirmed) {
@@ -113,10 +119,6 @@ impl Locks {
     ) {
         match self.servers.node_for(self.slot(&request.resource)) {
             Ok(node) => {
-                let calls = calls
-                    .into_iter()
-                    .map(|call| self.with_copies_for(&request, self.declare_keys(call)))
-                    .collect();
                 let on_done = self.refresh_slots_on_error(on_done);
                 let is_patient = self.patience_of(request.clone());
                 node.confirm(request, calls, interest, is_patient, on_done)

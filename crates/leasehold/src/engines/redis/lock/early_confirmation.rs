@@ -67,6 +67,7 @@ impl Locks {
         // The claim sets the key and draws its token in two commands. The token that this renewal
         // draws shows whether it has followed both.
         let renewal = renew(self.keys(&request), request.claim, request.terms, 1);
+        let renewal = self.prepare_confirmation(&request, renewal);
         let on_done = Box::new(|reply| drop(sender.send(reply)));
         self.send_confirmation(request, vec![renewal], interest, on_done);
     }

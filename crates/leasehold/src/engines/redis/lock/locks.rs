@@ -29,7 +29,8 @@ use crate::error::Error;
 use crate::runtime::{Runtime, Unpoisoned};
 use leasehold_core::{Blocker, ClaimId, Instant, ResourceName};
 use leasehold_wire::{
-    Call, ClientRegistry, Detach, Keys, LockState, Reply as WireReply, Space, detach, forget,
+    Call, ClientRegistry, Detach, Keys, LockCall, LockState, Reply as WireReply, Space, detach,
+    forget,
 };
 use redis::{Cmd, cmd};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -80,7 +81,7 @@ pub(crate) struct Locks {
 pub(crate) struct Script {
     pub(crate) request: Request,
     pub(crate) conn: Arc<Connection>,
-    pub(crate) call: Call,
+    pub(crate) call: LockCall,
     pub(crate) handler: fn(&Arc<Locks>, Script, Result<WireReply, CommandError>),
     /// Set if the same release is also sent on other connections.
     pub(crate) fanout: Option<Arc<Fanout>>,
@@ -98,7 +99,7 @@ impl Script {
     pub(crate) fn new(
         request: Request,
         conn: Arc<Connection>,
-        call: Call,
+        call: LockCall,
         handler: fn(&Arc<Locks>, Script, Result<WireReply, CommandError>),
     ) -> Script {
         Script {
@@ -192,7 +193,7 @@ impl Locks {
 
     /// Declares all keys of a call, as some servers require. On a Cluster, some stay undeclared, so
     /// that the call works while a migrating slot has its keys on two nodes.
-    pub(crate) fn declare_keys(&self, call: Call) -> Call {
+    pub(crate) fn declare_keys(&self, call: LockCall) -> LockCall {
         match self.servers {
             Servers::One(_) => call.declaring_all_keys(),
             Servers::Cluster(_) => call,
@@ -218,19 +219,18 @@ impl Locks {
     pub(crate) fn run(self: &Arc<Locks>, mut script: Script, kind: SendKind, by_source: bool) {
         script.seen_token = self.seen_token(&script.request.resource);
 
-        // The new node of a migrating slot must not create the hash of copies, which is still to come.
-        let wrapped = (!script.asking && self.keeps_copies(&script.request.resource))
-            .then(|| self.with_copies_for(&script.request, script.call.clone()));
-        let call = wrapped.as_ref().unwrap_or(&script.call);
-
-        let mut commands = vec![eval_cmd(call, by_source)];
-        if script.asking {
-            commands.insert(0, cmd("ASKING"));
+        let commands = if script.asking {
+            // The new node of a migrating slot must not create the hash of copies, which is still
+            // to come.
+            let call = script.call.to_call(None);
+            vec![cmd("ASKING"), eval_cmd(&call, by_source)]
         } else {
             // On a Cluster, this raises the slot's token counter before the connection first uses
             // it.
             self.init_slot(&script.conn, &script.request.resource);
-        }
+            let call = self.prepare_for(&script.request, &script.call);
+            vec![eval_cmd(&call, by_source)]
+        };
 
         let locks = Arc::clone(self);
         let conn = Arc::clone(&script.conn);
@@ -257,7 +257,7 @@ impl Locks {
         values: Values,
         by_source: bool,
     ) {
-        match single_reply(values, script.call.script.name) {
+        match single_reply(values, script.call.name()) {
             // The server has not cached the script, so it executed nothing, and a resend is safe.
             Err(error) if error.has_code("NOSCRIPT") && !by_source => {
                 self.run(script, SendKind::Resend, true)

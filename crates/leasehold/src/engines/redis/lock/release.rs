@@ -20,7 +20,7 @@ use crate::engines::redis::transport::errors::CommandError;
 use crate::error::Error;
 use crate::runtime::Unpoisoned;
 use leasehold_core::{ReleaseMode, ReleaseReply};
-use leasehold_wire::{Call, ReleaseOutcome, Reply as WireReply, release, release_hot};
+use leasehold_wire::{LockCall, ReleaseOutcome, Reply as WireReply, release, release_hot};
 use redis::Value;
 use std::iter::repeat_n;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -114,7 +114,7 @@ impl Locks {
         }
     }
 
-    fn release_by_script(self: &Arc<Locks>, conns: &Connections, request: Request, call: Call) {
+    fn release_by_script(self: &Arc<Locks>, conns: &Connections, request: Request, call: LockCall) {
         let fanout = (conns.len() > 1).then(|| {
             Arc::new(Fanout {
                 pending: AtomicU64::new(conns.len() as u64),

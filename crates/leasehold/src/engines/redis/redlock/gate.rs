@@ -120,12 +120,9 @@ impl Quorum {
             }
 
             let keys = QuorumKeys::new(&self.space, &request.resource);
-            eval_on(
-                member,
-                &conn,
-                gate_claim(&keys, request.claim, request.terms, options),
-                request.deadline,
-            )
+            let call = gate_claim(&keys, request.claim, request.terms, options);
+            let call = member.locks.prepare_for(request, &call).into_owned();
+            eval_on(member, &conn, call, request.deadline)
         };
 
         let reply = pending
@@ -197,6 +194,7 @@ impl Quorum {
             request.claim,
             mode,
         );
+        let call = member.locks.prepare_for(request, &call).into_owned();
 
         let conn = member.node.driver_conn().ok()?;
         let pending = eval_on(member, &conn, call, self.cleanup_deadline(request));

@@ -20,6 +20,8 @@
 //! lone request never waits. Any other request ends the batch, and so does the release of a claim
 //! that still has a request in flight, which keeps the requests of one claim in order. A Cluster
 //! has no batches, since each slot has its own counter, and Redlock has none either.
+//!
+//! None of these requests keeps a lock's copy, so a server that needs copies gets none of them.
 
 use super::connection::{OnReply, Values};
 use super::features::{DeleteIfEqual, ServerFeatures};
@@ -173,7 +175,7 @@ impl Batch {
             for renewal in renewals {
                 let keys = self.space.keys(&renewal.resource);
                 let call = renew(keys, renewal.claim, renewal.terms, 0).declaring_all_keys();
-                eval_cmd(&call, false).write_packed_command(output);
+                eval_cmd(&call.to_call(None), false).write_packed_command(output);
                 expect(1, Recipients::One(renewal.on_reply));
             }
             return;
@@ -228,8 +230,8 @@ impl Batch {
             let mode = ReleaseMode::Own {
                 keep: Duration::ZERO,
             };
-            eval_cmd(&release(self.space.keys(&resource), claim, mode), false)
-                .write_packed_command(output);
+            let call = release(self.space.keys(&resource), claim, mode);
+            eval_cmd(&call.to_call(None), false).write_packed_command(output);
             return Recipients::One(on_reply);
         };
 

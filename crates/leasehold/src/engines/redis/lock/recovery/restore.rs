@@ -119,5 +119,5 @@ fn restore_call(locks: &Locks, id: u64, holds: &[Restore]) -> Call {
             restore(space, &space.slot_recovery(&holds[0].resource), None, holds)
         }
     };
-    locks.with_copies(&holds[0].resource, call)
+    locks.prepare(&holds[0].resource, &call).into_owned()
 }
