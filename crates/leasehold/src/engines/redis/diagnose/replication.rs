@@ -3,7 +3,7 @@
 use super::server::{Denial, Server};
 use crate::engine::Confirmation;
 use crate::engines::redis::transport::handshake::check_version;
-use crate::engines::redis::transport::online_replicas::replica_field;
+use crate::engines::redis::transport::info::subfield;
 use crate::error::ErrorKind;
 use crate::finding::Finding;
 use crate::finding::text;
@@ -151,7 +151,7 @@ fn check_replicas(server: &Server) -> Option<Finding> {
     let detail = format!("{count} connected; {}", examples.join("; "));
 
     if let Some(line) = lines.iter().find(|line| is_behind(line)) {
-        let field = |name| replica_field(line, name).unwrap_or("unknown");
+        let field = |name| subfield(line, name).unwrap_or("unknown");
         return Some(
             Finding::warning(id, "a replica is out of sync", detail)
                 .means(
@@ -248,8 +248,8 @@ fn check_wait_commands(server: &Server) -> Option<Finding> {
 /// Host and port of each connected replica, as the primary names them.
 pub(super) fn replica_addresses(server: &Server) -> Vec<(String, u16)> {
     let address = |line: &str| {
-        let host = replica_field(line, "ip")?.to_owned();
-        Some((host, replica_field(line, "port")?.parse().ok()?))
+        let host = subfield(line, "ip")?.to_owned();
+        Some((host, subfield(line, "port")?.parse().ok()?))
     };
     let lines = (0..).map_while(|i| server.info(&format!("slave{i}")));
     lines.filter_map(address).collect()
@@ -257,10 +257,10 @@ pub(super) fn replica_addresses(server: &Server) -> Vec<(String, u16)> {
 
 /// Returns true if a replica is not fully synced, or was silent for longer than a failover takes.
 fn is_behind(line: &str) -> bool {
-    let lag = replica_field(line, "lag")
+    let lag = subfield(line, "lag")
         .and_then(|lag| lag.parse::<u64>().ok())
         .unwrap_or(0);
-    replica_field(line, "state").is_some_and(|state| state != "online") || lag > MAX_LAG_SECS
+    subfield(line, "state").is_some_and(|state| state != "online") || lag > MAX_LAG_SECS
 }
 
 fn check_min_replicas(server: &Server) -> Option<Finding> {

@@ -5,6 +5,7 @@ use crate::engines::redis::transport::confirmations::wait_cmd;
 use crate::engines::redis::transport::connection::{Connection, DeadlineWatch, OnPush};
 use crate::engines::redis::transport::errors::{CommandError, to_reply};
 use crate::engines::redis::transport::handshake;
+use crate::engines::redis::transport::info::Info;
 use crate::engines::redis::transport::node::timeout_error;
 use crate::engines::redis::transport::online_replicas::{OnlineReplicas, Replicas};
 use crate::engines::redis::transport::replica_survey::refusal;
@@ -49,7 +50,7 @@ pub(super) struct Server {
     pub(super) runtime: Runtime,
     connection: Arc<Connection>,
     /// The reply to `INFO`; empty if the server rejects it.
-    info: HashMap<String, String>,
+    info: Info,
     /// The reply to `CONFIG GET`; empty if the server rejects it.
     config: HashMap<String, String>,
     /// Which of `INFO` and `CONFIG GET` were rejected, and why.
@@ -121,7 +122,7 @@ impl Server {
             target,
             runtime: runtime.clone(),
             connection,
-            info: HashMap::new(),
+            info: Info::default(),
             config: HashMap::new(),
             unreadable: Vec::new(),
             wait_refusal: None,
@@ -153,15 +154,14 @@ impl Server {
             })
             .collect();
 
-        server.info = parse_info(&replies[1]);
+        server.info = Info::read(&replies[1]);
         merge_hello(
             &mut server.info,
             &hello.as_ref().map(to_map).unwrap_or_default(),
         );
         server.config = replies[2..].iter().flat_map(to_map).collect();
 
-        let info = as_text(&replies[1]).unwrap_or_default();
-        server.replicas = OnlineReplicas::default().update(&info, runtime.now());
+        server.replicas = OnlineReplicas::default().update(&server.info, runtime.now());
         if !server.target.read_only {
             let probe = wait_cmd("WAIT", &[0], Duration::ZERO);
             server.wait_refusal = refusal(&server.request(probe).await?, "WAIT");
@@ -273,11 +273,11 @@ impl Server {
 
     /// A field of `INFO`.
     pub(super) fn info(&self, field: &str) -> Option<&str> {
-        self.info.get(field).map(String::as_str)
+        self.info.field(field)
     }
 
     pub(super) fn info_number(&self, field: &str) -> Option<u64> {
-        self.info(field)?.parse().ok()
+        self.info.number(field)
     }
 
     /// A setting from `CONFIG GET`.
@@ -370,11 +370,10 @@ async fn with_timeout<T>(target: &Target, work: impl Future<Output = T>) -> Resu
 }
 
 /// Fills in missing fields of `INFO` from the reply to `HELLO`, which every user may send.
-fn merge_hello(info: &mut HashMap<String, String>, hello: &HashMap<String, String>) {
+fn merge_hello(info: &mut Info, hello: &HashMap<String, String>) {
     let mut fill = |field: &str, value: Option<&str>| {
         if let Some(value) = value {
-            info.entry(field.to_owned())
-                .or_insert_with(|| value.to_owned());
+            info.add_if_missing(field, value);
         }
     };
 
@@ -413,14 +412,6 @@ pub(super) fn as_list(reply: &Reply) -> &[Reply] {
         Reply::List(items) => items,
         _ => &[],
     }
-}
-
-fn parse_info(reply: &Reply) -> HashMap<String, String> {
-    let text = as_text(reply).unwrap_or_default();
-    let lines = text.lines().filter_map(|line| line.split_once(':'));
-    lines
-        .map(|(name, value)| (name.to_owned(), value.trim().to_owned()))
-        .collect()
 }
 
 fn to_map(reply: &Reply) -> HashMap<String, String> {

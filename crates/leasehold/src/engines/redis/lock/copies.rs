@@ -9,6 +9,7 @@ use crate::engine::{Operation, Request};
 use crate::engines::redis::transport::connection::Connection;
 use crate::engines::redis::transport::errors::CommandError;
 use crate::engines::redis::transport::eviction::has_evicted;
+use crate::engines::redis::transport::info::Info;
 use crate::engines::redis::transport::node::Node;
 use crate::engines::redis::transport::script::single_reply;
 use crate::engines::redis::transport::servers::Servers;
@@ -114,7 +115,7 @@ impl Locks {
 }
 
 async fn may_have_evicted(conn: &Connection, deadline: Instant) -> bool {
-    let values = conn.request(&[cmd("INFO").arg("stats").clone()], deadline);
+    let values = conn.request(&[Info::query("stats")], deadline);
     let stats = single_reply(values.await, "INFO").ok();
     stats.as_ref().and_then(has_evicted).unwrap_or(true)
 }

@@ -15,6 +15,7 @@
 use super::cluster::Redirect;
 use super::connection::{Connection, Values};
 use super::errors::{CommandError, read_only_error};
+use super::info::Info;
 use super::node::{ConnKind, IO_TIMEOUT, Node};
 use super::script::{eval_cmd, single_reply, to_replies};
 use crate::engine::Request;
@@ -339,7 +340,7 @@ impl Node {
 
         let mut commands = write_commands(batch);
         let wait = wait_cmd("WAIT", &[required.into()], timeout);
-        commands.push(cmd("INFO").arg("replication").clone());
+        commands.push(Info::query("replication"));
 
         // Both requests are sent immediately, in this order. They are separate so that the reply to
         // `INFO` can be read while `WAIT` still blocks: with too few replicas, waiting is
@@ -348,7 +349,7 @@ impl Node {
         let wait_reply = conn.request(&[wait], deadline);
         let (written, [info]) = self.split_replies(conn, batch, written.await)?;
 
-        if let Some(connected) = connected_replicas(&info)
+        if let Some(connected) = Info::read(&info).number("connected_slaves")
             && connected < required.into()
         {
             // The pending `WAIT` would block the next one.
@@ -504,15 +505,6 @@ pub(crate) fn wait_cmd(command: &str, counts: &[u64], timeout: Duration) -> Cmd 
     wait.arg(counts)
         .arg(u64::try_from(timeout.as_millis()).unwrap_or(0).max(1));
     wait
-}
-
-fn connected_replicas(info: &Reply) -> Option<u32> {
-    let Reply::Bytes(text) = info else {
-        return None;
-    };
-    let text = String::from_utf8_lossy(text);
-    text.lines()
-        .find_map(|line| line.strip_prefix("connected_slaves:")?.trim().parse().ok())
 }
 
 /// True if the reply to `WAITAOF` counts the server's own disk.

@@ -2,12 +2,12 @@
 
 use super::config::Target;
 use super::connection::Connection;
-use super::handshake::info_field;
+use super::info::Info;
 use super::node::IO_TIMEOUT;
 use super::script::to_replies;
 use crate::runtime::Runtime;
 use leasehold_wire::Reply;
-use redis::{Cmd, cmd};
+use redis::Cmd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -27,18 +27,19 @@ pub(crate) enum Eviction {
 
 impl Eviction {
     pub(super) fn queries() -> [Cmd; 2] {
-        ["memory", "stats"].map(|section| cmd("INFO").arg(section).clone())
+        ["memory", "stats"].map(Info::query)
     }
 
     /// Reads the replies to [`Eviction::queries`].
     pub(super) fn read(memory: &Reply, stats: &Reply) -> Eviction {
-        let Some(policy) = info_field(memory, "maxmemory_policy") else {
+        let memory = Info::read(memory);
+        let Some(policy) = memory.field("maxmemory_policy") else {
             return Eviction::Unknown;
         };
 
-        let has_limit = info_field(memory, "maxmemory").is_some_and(|limit| limit != "0");
+        let has_limit = memory.field("maxmemory").is_some_and(|limit| limit != "0");
         if has_limit && !policy.is_empty() && policy != "noeviction" {
-            Eviction::Policy(policy)
+            Eviction::Policy(policy.to_owned())
         } else if has_evicted(stats) == Some(true) {
             Eviction::Formerly
         } else {
@@ -66,7 +67,8 @@ impl Eviction {
 
 /// Reads the reply to `INFO stats`.
 pub(crate) fn has_evicted(stats: &Reply) -> Option<bool> {
-    info_field(stats, "evicted_keys").map(|count| count != "0")
+    let stats = Info::read(stats);
+    stats.field("evicted_keys").map(|count| count != "0")
 }
 
 impl Target {

@@ -10,6 +10,7 @@ use super::errors::CommandError;
 use super::eviction::Eviction;
 use super::fallback_clients::FallbackClients;
 use super::features::{DeleteIfEqual, Product, ServerFeatures};
+use super::info::Info;
 use super::node::{NodeEvent, Subscriber};
 use super::recovery::is_denial;
 use super::script::{eval_cmd, to_replies};
@@ -250,7 +251,7 @@ impl Handshaker<'_> {
         self.check_mode(hello.as_ref())?;
 
         // INFO and SCRIPT LOAD may be forbidden. Each script's source is then sent on first use.
-        let mut requests = vec![command(&["INFO", "server"])];
+        let mut requests = vec![Info::query("server")];
         requests.extend(Eviction::queries());
         requests
             .extend(preloaded_scripts().map(|script| command(&["SCRIPT", "LOAD", script.source])));
@@ -274,7 +275,8 @@ impl Handshaker<'_> {
         let delete_command = results.pop().and_then(DeleteIfEqual::from_reply);
 
         let in_hello = |field: &str| hello_field(hello.as_ref()?, field);
-        let in_info = |field: &str| info_field(&results[0], field);
+        let info = Info::read(&results[0]);
+        let in_info = |field: &str| info.field(field).map(str::to_owned);
         check_version(in_hello("version").or(in_info("redis_version")).as_deref())?;
         if let Some(run_id) = in_info("run_id") {
             self.connection.set_run_id(run_id);
@@ -630,15 +632,4 @@ pub(crate) fn hello_field(reply: &Reply, field: &str) -> Option<String> {
         }
         _ => None,
     })
-}
-
-pub(crate) fn info_field(reply: &Reply, field: &str) -> Option<String> {
-    let Reply::Bytes(text) = reply else {
-        return None;
-    };
-    let text = String::from_utf8_lossy(text);
-    let mut lines = text.lines().filter_map(|line| line.split_once(':'));
-    lines
-        .find(|(name, _)| *name == field)
-        .map(|(_, value)| value.trim().to_owned())
 }

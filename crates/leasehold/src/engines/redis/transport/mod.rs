@@ -13,6 +13,7 @@ pub(super) mod failover;
 pub(crate) mod fallback_clients;
 pub(super) mod features;
 pub(super) mod handshake;
+pub(super) mod info;
 pub(super) mod node;
 pub(super) mod online_replicas;
 pub(super) mod recovery;

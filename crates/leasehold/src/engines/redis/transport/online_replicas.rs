@@ -1,5 +1,6 @@
 //! Reads from `INFO replication` which replicas of a primary are online, and which still sync.
 
+use super::info::{Info, subfield};
 use leasehold_core::Instant;
 use std::time::Duration;
 
@@ -57,19 +58,20 @@ struct Unacknowledged {
 }
 
 impl OnlineReplicas {
-    /// Reads the text of `INFO replication`.
-    pub(crate) fn update(&mut self, info: &str, now: Instant) -> Replicas {
-        let field = |name| info.lines().find_map(|line| line.strip_prefix(name));
-        let connected = field("connected_slaves:").and_then(|count| count.trim().parse().ok());
-        let mut lines: Vec<Option<&str>> = (0..connected.unwrap_or(0u16))
-            .map(|index| replica_line(info, index))
+    /// Reads the reply to `INFO replication`.
+    pub(crate) fn update(&mut self, info: &Info, now: Instant) -> Replicas {
+        let connected = info.number("connected_slaves");
+        let connected = connected.and_then(|count| u16::try_from(count).ok());
+        // A line is `None` if the server counts a replica without describing it.
+        let mut lines: Vec<Option<&str>> = (0..connected.unwrap_or(0))
+            .map(|index| info.field(&format!("slave{index}")))
             .filter(|line| number(*line, "port") != Some(0))
             .collect();
         let count = lines.len();
         lines.retain(|line| !line.is_some_and(awaits_snapshot));
 
         // Before the primary's first write, there is nothing to acknowledge.
-        let has_written = field("master_repl_offset:").is_none_or(|offset| offset.trim() != "0");
+        let has_written = info.number("master_repl_offset") != Some(0);
         let has_no_ack = |line: &Option<&str>| has_written && number(*line, "offset") == Some(0);
         let has_acknowledged = !lines.iter().all(has_no_ack);
         if lines.is_empty() || has_acknowledged {
@@ -109,34 +111,21 @@ impl OnlineReplicas {
     }
 }
 
-/// Returns `None` if the server counts a replica without describing it.
-fn replica_line(info: &str, index: u16) -> Option<&str> {
-    let key = format!("slave{index}:");
-    info.lines().find_map(|line| line.strip_prefix(&key))
-}
-
 fn awaits_snapshot(line: &str) -> bool {
-    replica_field(line, "state")
+    subfield(line, "state")
         .is_some_and(|state| SYNC_STATES.iter().any(|prefix| state.starts_with(prefix)))
 }
 
 fn number(line: Option<&str>, name: &str) -> Option<u64> {
-    replica_field(line?, name)?.parse().ok()
+    subfield(line?, name)?.parse().ok()
 }
 
 fn address(line: Option<&str>) -> String {
-    let field = |name| replica_field(line?, name);
+    let field = |name| subfield(line?, name);
     match (field("ip"), field("port")) {
         (Some(ip), Some(port)) => format!("{ip}:{port}"),
         _ => "(unknown address)".to_owned(),
     }
-}
-
-/// Returns a field of a replica's line in `INFO`, such as
-/// `ip=10.0.0.2,port=6379,state=online,offset=1234,lag=0`.
-pub(crate) fn replica_field<'s>(line: &'s str, name: &str) -> Option<&'s str> {
-    line.split(',')
-        .find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
 }
 
 #[cfg(test)]
@@ -147,7 +136,7 @@ mod tests {
 
     fn count_online(replicas: &mut OnlineReplicas, fields: &str, now: Instant) -> usize {
         let info = format!("connected_slaves:1\r\nslave0:ip=h,port=1,{fields}\r\n");
-        replicas.update(&info, now).online.len()
+        replicas.update(&Info::parse(&info), now).online.len()
     }
 
     #[test]
@@ -169,7 +158,9 @@ mod tests {
 
     #[test]
     fn replica_that_is_only_counted_is_online() {
-        let replicas = OnlineReplicas::default().update("connected_slaves:1\r\n", START);
+        let info = Info::parse("connected_slaves:1\r\n");
+
+        let replicas = OnlineReplicas::default().update(&info, START);
 
         assert_eq!((replicas.online.len(), replicas.is_responding), (1, true));
     }
@@ -178,7 +169,7 @@ mod tests {
     fn follower_without_port_is_no_replica() {
         let info = "connected_slaves:1\r\nslave0:ip=h,port=0,state=online,offset=9,lag=0\r\n";
 
-        let replicas = OnlineReplicas::default().update(info, START);
+        let replicas = OnlineReplicas::default().update(&Info::parse(info), START);
 
         assert_eq!((replicas.online.len(), replicas.syncing), (0, 0));
     }
@@ -190,6 +181,7 @@ mod tests {
             let mut replicas = OnlineReplicas::default();
             let at = |secs| START + Duration::from_secs(secs);
             let earlier = format!("connected_slaves:1\r\nslave0:ip=h,port={port},{fresh}\r\n");
+            let earlier = Info::parse(&earlier);
             let readings = [0, 1, 2, 3, 4, 5].map(|secs| replicas.update(&earlier, at(secs)));
             assert!(readings[5].online.is_empty());
 

@@ -11,6 +11,7 @@
 use super::candidates::CandidateSource;
 use super::confirmations::wait_cmd;
 use super::connection::Connection;
+use super::info::Info;
 use super::node::IO_TIMEOUT;
 use super::online_replicas::{OnlineReplicas, Replicas};
 use super::script::to_replies;
@@ -154,27 +155,27 @@ impl Surveyor {
         Some(Verdict::Wait(replicas))
     }
 
-    /// Returns the text of `INFO replication`, or why this client cannot wait for replicas.
-    async fn read_info(&self, should_probe: bool) -> Option<Result<String, Error>> {
+    /// Returns the reply to `INFO replication`, or why this client cannot wait for replicas.
+    async fn read_info(&self, should_probe: bool) -> Option<Result<Info, Error>> {
         // `INFO` follows `WAIT`, to show whether a demotion has caused its rejection.
         let mut commands = Vec::new();
         if should_probe && !self.is_monitor {
             commands.push(wait_cmd("WAIT", &[0], Duration::ZERO));
         }
-        commands.push(cmd("INFO").arg("replication").clone());
+        commands.push(Info::query("replication"));
 
         let mut replies = self.request(&commands).await?;
         let info = replies.pop()?;
         let refusal = match &info {
-            Reply::Bytes(text) => {
-                let text = String::from_utf8_lossy(text);
-                if text.contains("role:slave") || text.contains("role:replica") {
+            Reply::Bytes(_) => {
+                let info = Info::read(&info);
+                if matches!(info.field("role"), Some("slave" | "replica")) {
                     return None;
                 }
 
                 match replies.first() {
                     Some(rejection @ Reply::Error(..)) => refusal(rejection, "WAIT")?,
-                    _ if text.contains("connected_slaves:") => return Some(Ok(text.into_owned())),
+                    _ if info.field("connected_slaves").is_some() => return Some(Ok(info)),
                     _ => unreported_replicas(),
                 }
             }
