@@ -31,6 +31,7 @@ mod name;
 pub mod overload;
 mod policy;
 pub mod quorum;
+pub mod recovery;
 mod request;
 pub mod table;
 mod time;

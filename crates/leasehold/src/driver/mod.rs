@@ -48,7 +48,7 @@ use leasehold_core::{ClaimId, Failed, Input, Instant, RequestError, Timing};
 use next_in_line::HotReleases;
 use overload::Overloads;
 use queue::LockQueue;
-use retries::Retries;
+use retries::{Retries, Retry};
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -281,7 +281,8 @@ impl Driver {
                     self.step(&queue, |step| step.handle_pushed_grant(grant));
                 }
             }
-            Event::AskAgain(claim) => self.retry(claim),
+            Event::AskAgain(claim) => self.retry(claim, Retry::Failed),
+            Event::MayBeLost(claim) => self.retry(claim, Retry::Renewal),
             Event::Revoked(claim) => self.handle_input(claim, Input::Revoked),
             Event::Lost(claim) => self.handle_input(claim, Input::Lost),
             Event::Restored(claim) => self.handle_input(claim, Input::Restored),

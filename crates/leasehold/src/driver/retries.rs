@@ -16,10 +16,28 @@ use tokio::sync::Notify;
 /// In a long outage, a client repeats about one of its releases in this time.
 const RELEASE_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
+/// Which request an engine has asked a claim to repeat.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Retry {
+    /// A waiter's claim, or a renewal or release that has failed.
+    Failed,
+    /// A holder's renewal, even if the last one has succeeded.
+    Renewal,
+}
+
+impl Retry {
+    fn input<E>(self) -> Input<E> {
+        match self {
+            Retry::Failed => Input::AskAgain,
+            Retry::Renewal => Input::MayBeLost,
+        }
+    }
+}
+
 /// The holds whose engine has asked for a retry, with their deadlines.
 #[derive(Default)]
 pub(super) struct Retries {
-    holds: Mutex<Vec<(Instant, ClaimId)>>,
+    holds: Mutex<Vec<(Instant, ClaimId, Retry)>>,
     added: Notify,
     /// Each release outside a state machine holds a clone while it retries.
     pending_releases: Arc<()>,
@@ -39,13 +57,13 @@ impl Driver {
     }
 
     /// Makes a claim repeat its request. A hold does so once the engine has named all of them.
-    pub(super) fn retry(self: &Arc<Driver>, claim: ClaimId) {
+    pub(super) fn retry(self: &Arc<Driver>, claim: ClaimId, retry: Retry) {
         let queue = self.queue_of(claim);
         let Some(deadline) = queue.and_then(|queue| queue.deadline_of(claim)) else {
-            return self.handle_input(claim, Input::AskAgain);
+            return self.handle_input(claim, retry.input());
         };
 
-        self.retries.holds.locked().push((deadline, claim));
+        self.retries.holds.locked().push((deadline, claim, retry));
         self.retries.added.notify_one();
     }
 
@@ -55,11 +73,11 @@ impl Driver {
             let mut holds = std::mem::take(&mut *self.retries.holds.locked());
             holds.sort_unstable();
 
-            for (index, (_, claim)) in holds.into_iter().enumerate() {
+            for (index, (_, claim, retry)) in holds.into_iter().enumerate() {
                 if index > 0 && index % CLAIMS_PER_TURN == 0 {
                     Runtime::yield_to_tasks().await;
                 }
-                self.handle_input(claim, Input::AskAgain);
+                self.handle_input(claim, retry.input());
             }
         }
     }

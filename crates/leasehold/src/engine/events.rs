@@ -36,6 +36,8 @@ pub enum Event {
     Revoked(ClaimId),
     /// The store has lost the hold.
     Lost(ClaimId),
+    /// The store may have lost the hold, so it must be renewed at once.
+    MayBeLost(ClaimId),
     /// The store may have lost the hold, and has it again.
     Restored(ClaimId),
     /// One of several servers failed a request of this claim. The others may have served it.

@@ -237,3 +237,25 @@ fn detach_marks_hold_and_sends_no_release() {
     sim.handle(Input::Release);
     assert_eq!(sim.maybe_request(), None);
 }
+
+#[test]
+fn hold_that_may_be_lost_is_renewed_at_once() {
+    let mut sim = TimedHolder::holding(HoldPolicy::with_ttl(TTL));
+    assert_eq!(sim.maybe_request(), None);
+
+    sim.handle(Input::MayBeLost);
+
+    assert!(sim.maybe_request().is_some());
+}
+
+#[test]
+fn fixed_lease_that_may_be_lost_is_not_renewed() {
+    let mut sim = TimedHolder::holding(HoldPolicy {
+        renew: Renewal::Off,
+        ..HoldPolicy::with_ttl(TTL)
+    });
+
+    sim.handle(Input::MayBeLost);
+
+    assert_eq!(sim.maybe_request(), None);
+}

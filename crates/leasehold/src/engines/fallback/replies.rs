@@ -54,6 +54,7 @@ impl Shared {
             Event::AskAgain(claim)
             | Event::Revoked(claim)
             | Event::Lost(claim)
+            | Event::MayBeLost(claim)
             | Event::Restored(claim)
             | Event::ServerFailed(claim, _)
             | Event::Unprotected(claim) => {
