@@ -2,14 +2,15 @@
 //!
 //! Every lock has an expiry, which makes it a candidate for eviction. Its copy is a field of a hash
 //! that has none. [`LockCall::to_call`] wraps a script, which then first restores a missing lock from
-//! its copy, and afterwards saves what it has written. Only a server that has evicted some key
-//! restores a lock, so that `DEL` still frees one on all others. A server also restores what another
-//! run has saved, since that one may have evicted it.
+//! its copy, and afterwards saves what it has written. A server that shows that it has evicted
+//! nothing restores no lock, so that `DEL` still frees one there. It does restore what another run has
+//! saved, since that one may have evicted it.
 //!
 //! | Field | Value |
 //! |---|---|
 //! | The key of a lock | `<end_ms> <mark><run> <value>`: when the key expires, `d` for a detached mutex or else `l`, the start of the server's `run_id`, and the key's value |
-//! | The empty string | `<evicted> <swept_ms> <cursor>`: 1 once the server has evicted a key, and the time and position of the sweep for expired copies |
+//! | The empty string | `<evicted> <swept_ms> <cursor>`: 1 once the server has evicted a key or hidden its count, and the time and position of the sweep for expired copies |
+//! | `?` | `<end_ms>`: until when a client without `INFO` may have copies. The sweep removes it like a copy |
 //!
 //! The second keeps the hash from ever being empty. So its absence shows that it was evicted itself,
 //! which opens a [recovery](crate::recovery). A Cluster has a hash for each slot in use, whose absence
@@ -23,6 +24,15 @@ use std::borrow::Cow;
 
 /// The field of the hash that describes the hash itself.
 pub const STATE_FIELD: &str = "";
+
+/// The field that a client without `INFO` writes. While it exists, all clients keep copies, even if
+/// they see that the server never evicts. Their releases would otherwise leave copies that this client
+/// restores.
+pub const WANTED_FIELD: &str = "?";
+
+/// Stands for the `run_id` of a server that hides it. No server has it, so a copy with it is always
+/// restored.
+pub const UNKNOWN_RUN: &str = "?";
 
 /// How many characters of the server's `run_id` a copy has.
 const RUN_LENGTH: usize = 12;

@@ -175,7 +175,16 @@ impl Space {
 
     /// The hash with the [copy](crate::copies) of a lock.
     pub fn copies(&self, name: &ResourceName) -> String {
-        format!("{}\u{1}copies{}", self.prefix, slot_tag(self.slot_of(name)))
+        self.copies_in(self.slot_of(name))
+    }
+
+    /// The hash with the copies of all locks; `None` if each slot has its own.
+    pub fn shared_copies(&self) -> Option<String> {
+        (!self.is_sharded).then(|| self.copies_in(None))
+    }
+
+    fn copies_in(&self, slot: Option<u16>) -> String {
+        format!("{}\u{1}copies{}", self.prefix, slot_tag(slot))
     }
 
     /// The sorted set of clients.

@@ -35,6 +35,8 @@ pub enum Restriction {
     ClosesOnKeyless,
     /// The reply to `HELLO` has this additional field, and `INFO` is rejected.
     NamedInHello(&'static str),
+    /// `INFO` lacks the fields that begin with this, as those for `maxmemory` on Redis Cloud.
+    HiddenInInfo(&'static str),
 }
 
 /// The error of [`Restriction::NotInScripts`].
@@ -252,6 +254,12 @@ fn route<'a>(
         }
         Restriction::NamedInHello(_) if name == "INFO" => {
             return Ok(Route::Rejected("NOPERM no permission to run INFO"));
+        }
+        Restriction::HiddenInInfo(field) if name == "INFO" => {
+            let script =
+                format!(r"return (redis.call('INFO', unpack(ARGV)):gsub('\n{field}[^\n]*', ''))");
+            let head = ["EVAL", &script, "0"].map(Vec::from);
+            forwarded = [&head, &args[1..]].concat();
         }
         Restriction::Lua54 if name == "EVAL" => return Ok(Route::Deferred),
         _ => {}

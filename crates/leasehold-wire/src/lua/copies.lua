@@ -6,6 +6,8 @@
 -- O(1), and O(SWEEP_SIZE) once a second. copies.rs explains the formats.
 local function with_copies(run)
   local STATE = ''
+  local WANTED = '?'
+  local WANTED_MARGIN_MS = 600000
   local SWEEP_INTERVAL_MS = 1000
   local SWEEP_SIZE = 200
   local call, format, match = redis.call, string.format, string.match
@@ -89,6 +91,11 @@ local function with_copies(run)
       local end_ms = now_ms + call('PTTL', lock) + 1
       call('HSET', copies, lock, format('%.0f %s%s ', end_ms, mark, server_run) .. value)
       has_saved = true
+
+      -- A client without INFO asks those that know better to keep its copies up to date.
+      if server_run == '?' and end_ms > tonumber(call('HGET', copies, WANTED) or '0') then
+        call('HSET', copies, WANTED, format('%.0f', end_ms + WANTED_MARGIN_MS))
+      end
     elseif is_written[lock] then
       call('HDEL', copies, lock)
     end

@@ -68,18 +68,12 @@ fn eviction_persistence_and_each_acl_gap_have_remedies() {
         env.server.query(&format!("ACL SETUSER app -{permission}"));
         let report = env.report_as("app:pw");
         assert_eq!(report.code, 2);
-        // A client that cannot see the policy keeps no copies.
-        let eviction = if *permission == "info" {
-            "danger"
-        } else {
-            "warning"
-        };
         assert_eq!(
             (
                 report.severity("redis.eviction"),
                 report.severity("redis.persistence")
             ),
-            (eviction, "danger")
+            ("warning", "danger")
         );
         assert!(
             report
@@ -263,9 +257,10 @@ fn checks_run_without_introspection_permissions() {
     assert_eq!(
         (
             report.severity("redis.names"),
-            report.severity("redis.view")
+            report.severity("redis.view"),
+            report.severity("redis.eviction")
         ),
-        ("note", "note")
+        ("note", "note", "note")
     );
 
     for id in ["redis.rights.comfort", "redis.names", "redis.view"] {

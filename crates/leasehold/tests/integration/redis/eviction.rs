@@ -4,6 +4,7 @@ use crate::support::cluster::RedisCluster;
 use crate::support::redis::{RedisServer, call_counts, count};
 use futures_util::future::join_all;
 use leasehold::{ClaimId, ClaimState, Client, ErrorKind, Guard, HoldPolicy, Lock, Released};
+use leasehold_testkit::redis_service::{RedisService, Restriction};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -219,6 +220,77 @@ async fn user_without_info_sees_an_evicted_lock() {
     let monitor = monitor.connect(&server.plain_url()).await.unwrap();
 
     assert_eq!(monitor.inspect("order").await.unwrap().holders.len(), 1);
+}
+
+/// Checks that each kind of lock at `url` stays held when `server` evicts it, and can be released.
+async fn assert_locks_outlast_eviction(server: &RedisServer, url: &str) {
+    server.query::<()>(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
+    server.query::<()>(&["CONFIG", "SET", "maxmemory", "100mb"]);
+    let holder = Client::connect(url).await.unwrap();
+    let rival = Client::connect(url).await.unwrap();
+    let guards = join_all(every_kind(&holder).map(acquire)).await;
+
+    evict_all(server);
+
+    for guard in guards {
+        let lock = rival.mutex(guard.resource().as_str()).unwrap();
+        assert!(lock.try_acquire().await.unwrap().is_none());
+        guard.release().await.unwrap();
+        drop(acquire(lock).await);
+    }
+}
+
+/// Adds a user who may not call `INFO`, and returns its URL.
+fn url_without_info(server: &RedisServer) -> String {
+    server.query::<()>(&["ACL", "SETUSER", "app", "on", ">pw", "~*", "+@all", "-info"]);
+    // Redis 6.0 has no rules for channels.
+    let _ = server.try_query::<()>(&["ACL", "SETUSER", "app", "allchannels"]);
+    server.plain_url().replace("//", "//app:pw@")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hidden_policy_counts_as_one_that_evicts() {
+    let services = ["maxmemory", "maxmemory:", "%w"]
+        .map(|fields| RedisService::start(Restriction::HiddenInInfo(fields)));
+
+    join_all(services.iter().map(async |service| {
+        assert_locks_outlast_eviction(&service.shards[0], &service.plain_url()).await;
+    }))
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn user_without_info_keeps_copies() {
+    let server = start("volatile-lru");
+
+    assert_locks_outlast_eviction(&server, &url_without_info(&server)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn operator_frees_the_lock_of_a_user_without_info() {
+    let server = start("noeviction");
+    let app = Client::connect(&url_without_info(&server)).await.unwrap();
+    let reservation = acquire(app.mutex("order").unwrap()).await;
+    reservation.detach().await.unwrap();
+
+    let operator = connect(&server).await;
+    assert_eq!(operator.revoke_now("order").await.unwrap(), 1);
+
+    drop(acquire(app.mutex("order").unwrap()).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_end_some_time_after_the_last_user_without_info() {
+    let server = start("noeviction");
+    server.query::<()>(&["HSET", COPIES, "", "1 0 0", "?", "1"]);
+    let sweeper = connect(&server).await;
+    let guard = acquire(sweeper.mutex("a").unwrap()).await;
+    guard.release().await.unwrap();
+
+    let client = connect(&server).await;
+    let _held = acquire(client.mutex("b").unwrap()).await;
+
+    assert_eq!(server.query::<Vec<String>>(&["HKEYS", COPIES]), [""]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,7 +1,10 @@
 //! Checks that the server keeps its data: eviction, memory, persistence, and writes.
 
 use super::server::{Server, format_bytes};
+use crate::engines::redis::transport::features::Product;
 use crate::finding::Finding;
+
+const EVICTION_ID: &str = "redis.eviction";
 
 pub(super) fn run_checks(server: &Server) -> Vec<Finding> {
     [
@@ -29,15 +32,18 @@ fn eviction_policy(server: &Server) -> Option<&str> {
 }
 
 fn check_eviction(server: &Server) -> Option<Finding> {
-    let id = "redis.eviction";
-    let policy = eviction_policy(server)?;
-    let limit = maxmemory(server)?;
+    let id = EVICTION_ID;
+    let Some(policy) = eviction_policy(server) else {
+        return check_hidden_policy(server);
+    };
+    let limit = maxmemory(server);
+    let is_unlimited = limit == Some(0);
 
     let evicted = server.info("evicted_keys").unwrap_or("unknown");
-    let limit_text = if limit == 0 {
-        "no maxmemory".into()
-    } else {
-        format!("maxmemory {}", format_bytes(limit))
+    let limit_text = match limit {
+        None => "maxmemory unknown".into(),
+        Some(0) => "no maxmemory".into(),
+        Some(limit) => format!("maxmemory {}", format_bytes(limit)),
     };
     let detail = format!("maxmemory-policy {policy}, {limit_text}, evicted keys so far: {evicted}");
 
@@ -50,17 +56,15 @@ fn check_eviction(server: &Server) -> Option<Finding> {
     } else {
         "any key may be evicted"
     };
-    // Clients see the policy only in `INFO`.
-    let has_copies =
-        server.info("maxmemory_policy").is_some() && server.target.survives_eviction(policy);
-    let finding = if has_copies && (limit == 0 || policy.starts_with("volatile")) {
+    let has_copies = server.target.survives_eviction(policy);
+    let finding = if has_copies && (is_unlimited || policy.starts_with("volatile")) {
         Finding::note(id, "locks are slower on a server that evicts keys", detail)
             .means("with a maxmemory, each lock needs a script and a copy, from which it is restored after an eviction")
     } else if has_copies {
         Finding::warning(id, "the server may evict the copies of its locks", detail).means(
             "grants then pause while running holders restore their locks, and reservations and cooldowns can be lost",
         )
-    } else if limit == 0 {
+    } else if is_unlimited {
         Finding::warning(id, "the server would evict locks if it had a maxmemory", detail).means(
             format!(
                 "nothing at present; with a maxmemory set, two may hold the lock after an eviction: {scope}"
@@ -79,6 +83,23 @@ fn check_eviction(server: &Server) -> Option<Finding> {
             .costs(cost)
             .remedy(server.config_set("maxmemory-policy", "noeviction")),
     )
+}
+
+fn check_hidden_policy(server: &Server) -> Option<Finding> {
+    let product = Product::detect(|field| server.info(field).is_some());
+    if product == Product::Garnet || maxmemory(server) == Some(0) {
+        return None;
+    }
+
+    let means = if !server.target.can_keep_copies() {
+        "if the server evicts keys, two may hold the lock after an eviction"
+    } else if server.target.in_cluster {
+        "each lock needs a script and a copy, from which it is restored after an eviction. An allkeys policy can evict both, and two may then hold the lock"
+    } else {
+        "each lock needs a script and a copy, from which it is restored after an eviction"
+    };
+    let detail = "neither INFO nor CONFIG GET shows maxmemory-policy";
+    Some(Finding::note(EVICTION_ID, "the server may evict keys", detail).means(means))
 }
 
 fn check_memory(server: &Server) -> Option<Finding> {

@@ -1,4 +1,4 @@
-//! Uses the [copies](leasehold_wire::copies) of the locks on a server that evicts keys.
+//! Uses the [copies](leasehold_wire::copies) of the locks on a server that may evict keys.
 //!
 //! Only scripts keep them, so such a server gets no native claims, and no batches of renewals or
 //! releases.
@@ -14,14 +14,11 @@ use crate::engines::redis::transport::node::Node;
 use crate::engines::redis::transport::script::single_reply;
 use crate::engines::redis::transport::servers::Servers;
 use leasehold_core::{Instant, ResourceName};
-use leasehold_wire::copies::{Copies, LockCopy, STATE_FIELD};
+use leasehold_wire::copies::{Copies, LockCopy, STATE_FIELD, UNKNOWN_RUN};
 use leasehold_wire::{Call, LockCall, Record};
 use redis::cmd;
 use std::borrow::Cow;
 use std::sync::Arc;
-
-/// No server has this `run_id`, so a copy with it is always restored.
-const UNKNOWN_RUN: &str = "?";
 
 impl Locks {
     pub(super) fn keeps_copies(&self, resource: &ResourceName) -> bool {
@@ -82,9 +79,7 @@ impl Locks {
         deadline: Instant,
     ) -> Result<LockSnapshot, CommandError> {
         let keys = self.space.keys(resource);
-        // A user without `INFO` sees neither the run nor the policy.
-        let may_have_copy = self.keeps_copies(resource) || conn.run_id().is_none();
-        let copy = may_have_copy.then(|| {
+        let copy = self.keeps_copies(resource).then(|| {
             let mut read = cmd("HMGET");
             read.arg(self.space.copies(resource));
             read.arg(STATE_FIELD).arg(&keys.lock);

@@ -252,7 +252,6 @@ impl Handshaker<'_> {
 
         // INFO and SCRIPT LOAD may be forbidden. Each script's source is then sent on first use.
         let mut requests = vec![Info::query("server")];
-        requests.extend(Eviction::queries());
         requests
             .extend(preloaded_scripts().map(|script| command(&["SCRIPT", "LOAD", script.source])));
         requests.push(command(&DeleteIfEqual::QUERY));
@@ -262,8 +261,11 @@ impl Handshaker<'_> {
             fallback_clients.active_query(),
             fallback_clients.past_query(),
         ]);
+        let eviction_start = requests.len();
+        requests.extend(Eviction::queries(self.target));
         let mut results = self.send(&requests).await?;
 
+        let eviction_replies = results.split_off(eviction_start);
         let had_fallback_clients = FallbackClients::are_found(results.pop());
         let mut has_fallback_clients = FallbackClients::are_found(results.pop());
 
@@ -318,7 +320,7 @@ impl Handshaker<'_> {
         self.connection
             .prepare_for_locks(self.target.space.clone(), features);
 
-        let eviction = Eviction::read(&results[1], &results[2]);
+        let eviction = Eviction::read(&eviction_replies, product);
         Ok(Handshake {
             counter,
             subscribed,

@@ -229,27 +229,23 @@ impl Node {
         let should_survey = target.replicas == Confirmation::OnlineReplica;
         let replicas = Arc::clone(&self.replicas);
 
-        let should_poll = target.may_keep_copies && *eviction != Eviction::Unknown;
+        let should_poll = target.may_keep_copies && eviction.is_visible();
+        let queries = should_poll.then(|| Eviction::queries(target));
         let needs_copies = Arc::clone(&self.needs_copies);
         needs_copies.store(eviction.needs_copies(), Ordering::Relaxed);
 
         async move {
             let Surveyor { runtime, conn, .. } = &surveyor;
             let surveys = should_survey.then(|| replicas.run(&surveyor));
-            let polls = should_poll.then(|| eviction::poll_policy(runtime, conn, &needs_copies));
+            let polls =
+                queries.map(|queries| eviction::poll_policy(runtime, conn, queries, &needs_copies));
             join(OptionFuture::from(surveys), OptionFuture::from(polls)).await;
         }
     }
 
-    /// True if the locks on this server have copies, since it evicts keys.
+    /// True if the locks on this server have copies, since it may evict keys.
     pub(crate) fn keeps_copies(&self) -> bool {
-        let is_denied = || {
-            self.target
-                .recovery
-                .as_ref()
-                .is_some_and(|one| one.is_denied())
-        };
-        self.target.may_keep_copies && self.needs_copies.load(Ordering::Relaxed) && !is_denied()
+        self.needs_copies.load(Ordering::Relaxed) && self.target.can_keep_copies()
     }
 
     fn spawn_watchers(self: &Arc<Node>) {
