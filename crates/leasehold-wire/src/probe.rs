@@ -19,12 +19,21 @@ pub fn shards(space: &Space) -> impl Iterator<Item = Call> {
             number.wrapping_mul(0x9e37_79b9)
         );
 
-        Call {
-            script: &PROBE_SHARD,
-            keys: vec![key, space.counter().to_owned()],
-            args: Vec::new(),
-        }
+        read_counter(space, key)
     })
+}
+
+/// Returns a call that reads the token counter on its own shard.
+pub fn own_shard(space: &Space) -> Call {
+    read_counter(space, space.counter().to_owned())
+}
+
+fn read_counter(space: &Space, first_key: String) -> Call {
+    Call {
+        script: &PROBE_SHARD,
+        keys: vec![first_key, space.counter().to_owned()],
+        args: Vec::new(),
+    }
 }
 
 /// Returns a call that publishes as the scripts of a lock do. Its reply is 1, or the server's error

@@ -1,5 +1,5 @@
 -- probe_shard.lua: reads the token counter on the shard to which a proxy routes another key.
--- KEYS    1 a key that is never written, 2 token counter
+-- KEYS    1 a key that selects the shard, 2 token counter
 -- ARGV    none
 -- returns the counter, or 0 if this shard has none
 -- O(1). Writes nothing.

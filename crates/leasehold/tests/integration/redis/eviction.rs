@@ -2,6 +2,7 @@
 
 use crate::support::cluster::RedisCluster;
 use crate::support::redis::{RedisServer, call_counts, count};
+use crate::support::scenarios::open_error;
 use futures_util::future::join_all;
 use leasehold::{ClaimId, ClaimState, Client, ErrorKind, Guard, HoldPolicy, Lock, Released};
 use leasehold_testkit::redis_service::{RedisService, Restriction};
@@ -343,6 +344,21 @@ async fn holders_restore_their_locks_if_the_copies_are_gone() {
             assert!(!guard.remaining().is_zero());
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn evicted_counter_is_no_sign_of_shards() {
+    let server = start("allkeys-lru");
+    // The server now evicts all keys before each command.
+    server.query::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
+
+    let (kind, message) = open_error(&server.plain_url()).await;
+
+    assert_eq!(kind, ErrorKind::Unavailable, "{message}");
+    assert!(
+        message.contains("keeps losing the token counter"),
+        "{message}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -35,6 +35,8 @@ pub(crate) enum CommandError {
     TooOld(String),
     /// The endpoint has several shards behind it. Contains its error text, if it rejected a script.
     Sharded(Option<String>),
+    /// The token counter was gone each time it was read back.
+    CounterVanishes,
     /// A proxy closes the connection when it gets a command that it does not know.
     ClosesOnHello,
 }
@@ -112,6 +114,9 @@ impl CommandError {
                 "redis 6.0 or newer is needed, this server is {version}"
             )),
             CommandError::Sharded(rejection) => shards::to_error(rejection.as_deref(), space, None),
+            CommandError::CounterVanishes => Error::unavailable(
+                "the server keeps losing the token counter, as with full memory and an allkeys eviction policy",
+            ),
             CommandError::ClosesOnHello => Error::unsupported(
                 "the server replies to PING but closes the connection on HELLO, as twemproxy does on unknown commands: connect to one Redis server directly",
             ),

@@ -25,6 +25,7 @@ use redis::{Cmd, PushInfo, PushKind, Value, cmd};
 use std::io;
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::slice;
 use std::sync::Arc;
 
 pub(crate) struct Handshake {
@@ -468,26 +469,25 @@ impl Handshaker<'_> {
     /// Returns the counter, or `None` during a recovery.
     async fn raise_counter(&self) -> Result<Option<u64>, CommandError> {
         let probes: Vec<Call> = probe::shards(&self.target.space).collect();
-        let (mut phase, replies) = self.raise_before(&probes).await?;
+        let control = probe::own_shard(&self.target.space);
 
-        // A proxy may reorder a pipeline, or a recovery may have opened or closed in between. So
-        // retry the probes once the counter is known to be written.
-        if shards::check_probes(replies, &counter_range(phase)).is_err() {
-            (phase, _) = self.raise_before(&[]).await?;
-            let mut replies = self.eval_all(&probes).await?;
+        for _ in 0..shards::MAX_PROBE_ROUNDS {
+            let (phase, replies) = self.raise_before(&probes).await?;
+            let expected = counter_range(phase);
 
-            // Another client may have closed the recovery just now.
-            let is_outdated = shards::check_probes(replies.clone(), &counter_range(phase)).is_err();
-            if is_outdated && matches!(phase, Phase::Open(_)) {
-                (phase, replies) = self.raise_before(&probes).await?;
+            // A proxy may reorder a pipeline, so retry the probes now that the counter is written.
+            let is_unsharded = shards::check_probes(replies, &expected).is_ok() || {
+                let calls = [&probes, slice::from_ref(&control)].concat();
+                shards::check_with_control(self.eval_all(&calls).await?, &expected)?
+            };
+            if is_unsharded {
+                return Ok(match phase {
+                    Phase::Closed(counter) => Some(counter),
+                    Phase::Open(_) => None,
+                });
             }
-            shards::check_probes(replies, &counter_range(phase))?;
         }
-
-        Ok(match phase {
-            Phase::Closed(counter) => Some(counter),
-            Phase::Open(_) => None,
-        })
+        Err(CommandError::CounterVanishes)
     }
 
     /// Raises the counter or opens a recovery, and returns the replies to `probes`, which follow.

@@ -17,6 +17,9 @@ use leasehold_wire::{Reply, Space};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use std::ops::Range;
 
+/// How often a handshake raises the counter and reads it back, while it keeps changing in between.
+pub(super) const MAX_PROBE_ROUNDS: usize = 5;
+
 const ESCAPED_IN_PREFIX: &AsciiSet = &CONTROLS
     .add(b' ')
     .add(b'#')
@@ -41,6 +44,20 @@ pub(super) fn check_probes(probes: Vec<Reply>, expected: &Range<u64>) -> Result<
         Reply::Int(_) => Err(CommandError::Sharded(None)),
         other => Err(CommandError::rejected(other, "EVALSHA")),
     })
+}
+
+/// Like [`check_probes`], but the last reply is that of a *control*: a probe on the counter's own
+/// shard. If that one is unexpected too, the counter was evicted or flushed, or a recovery has
+/// opened or closed. The probes then prove nothing, and this returns false.
+pub(super) fn check_with_control(
+    mut replies: Vec<Reply>,
+    expected: &Range<u64>,
+) -> Result<bool, CommandError> {
+    let control = Vec::from_iter(replies.pop());
+    match check_probes(replies, expected) {
+        Err(CommandError::Sharded(None)) if check_probes(control, expected).is_err() => Ok(false),
+        checked => checked.map(|()| true),
+    }
 }
 
 /// True for the errors with which services reject keys on several shards.
@@ -114,6 +131,19 @@ mod tests {
     use super::*;
     use crate::engines::redis::transport::config::Target;
     use crate::url::CredentialSource;
+    use std::assert_matches;
+
+    #[test]
+    fn probe_proves_a_shard_only_while_the_counter_lasts() {
+        let check =
+            |replies: [i64; 3]| check_with_control(replies.map(Reply::Int).into(), &(7..99));
+
+        assert_matches!(check([7, 8, 8]), Ok(true));
+        assert_matches!(check([7, 8, 0]), Ok(true));
+        assert_matches!(check([7, 0, 0]), Ok(false));
+        assert_matches!(check([0, 1, 1]), Ok(false));
+        assert_matches!(check([7, 0, 7]), Err(CommandError::Sharded(None)));
+    }
 
     #[test]
     fn suggested_url_changes_only_the_prefix() {
