@@ -1,24 +1,20 @@
 //! Runs the tests of the Python, Java, Node.js and Go clients against the built CLI.
 
-use super::needs::Needs;
+use super::groups::ExtraBinary;
 use super::report::Counts;
 use super::runner::GroupRun;
-use crate::tools::Tool;
 use crate::{dist, processes, python, tree};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, io};
 
-/// A group that tests a client with its language's own tools.
+/// The tests of a client with its language's own tools.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Client {
-    /// The name of the group. Up to a slash, it is also that of its directory under `clients`.
-    pub name: &'static str,
-    toolchain: Tool,
+    /// The client's directory under `clients`.
+    folder: &'static str,
     /// Shell commands, which run in that directory.
     steps: &'static [&'static str],
-    /// The tools that only a few of its tests use.
-    optional_tools: &'static [Tool],
 }
 
 /// `suites/languages` runs the same Java classes. The phase `test` leaves them alone, whereas new
@@ -43,102 +39,63 @@ macro_rules! java_conformance {
     };
 }
 
-pub const CLIENTS: [Client; 3] = [
-    Client {
-        name: "java",
-        toolchain: Tool::Maven,
-        steps: &[maven_test!(""), java_conformance!(" --quick")],
-        optional_tools: &[Tool::UserNamespaces],
-    },
-    Client {
-        name: "node",
-        toolchain: Tool::Node,
-        steps: &["npm test"],
-        optional_tools: &[],
-    },
-    Client {
-        name: "go",
-        toolchain: Tool::Go,
-        // At its timeout, `go test` names the tests that still run. Those in `dev` take longer
-        // together, so each has a watchdog of its own. `dev/lint` runs all checks of `go vet`.
-        steps: &[
-            "go test -count=1 -race -vet=off -v -timeout 290s ./...",
-            "cd dev && go test -count=1 -race -vet=off -v -timeout 10m ./...",
-        ],
-        optional_tools: &[],
-    },
-];
+pub const JAVA: Client = Client {
+    folder: "java",
+    steps: &[maven_test!(""), java_conformance!(" --quick")],
+};
 
-/// The groups that `--long` adds.
-pub const LONG_CLIENTS: [Client; 5] = [
-    Client {
-        name: "java/combinations",
-        toolchain: Tool::Maven,
-        steps: &[
-            maven_test!(
-                " -Plong -Dtest='*Test,!ProjectsTest,!FatJarTest,!GeneratedApplicationsTest' -Dsurefire.failIfNoSpecifiedTests=false"
-            ),
-            java_conformance!(""),
-        ],
-        optional_tools: &[Tool::UserNamespaces],
-    },
-    Client {
-        name: "java/applications",
-        toolchain: Tool::Maven,
-        steps: &[maven_test!(
-            " -Plong -Dtest=GeneratedApplicationsTest -Dsurefire.failIfNoSpecifiedTests=false"
-        )],
-        optional_tools: &[],
-    },
-    Client {
-        name: "java/projects",
-        toolchain: Tool::Maven,
-        steps: &[maven_test!(
-            " -Plong -Dtest=ProjectsTest,FatJarTest -Dsurefire.failIfNoSpecifiedTests=false"
-        )],
-        optional_tools: &[Tool::Gradle],
-    },
-    Client {
-        name: "node/long",
-        toolchain: Tool::Node,
-        steps: &["npm run test:long"],
-        optional_tools: &[],
-    },
-    Client {
-        name: GO_LONG,
-        toolchain: Tool::Go,
-        steps: &[
-            "cd dev && ./lint long",
-            "go test -count=1 -race -v -timeout 20m -tags long -run Long ./...",
-            "cd dev && go test -count=1 -race -v -timeout 1h -tags long -run Long ./...",
-        ],
-        optional_tools: &[],
-    },
-];
+pub const NODE: Client = Client {
+    folder: "node",
+    steps: &["npm test"],
+};
 
-/// This group embeds the static binary.
-const GO_LONG: &str = "go/long";
+pub const GO: Client = Client {
+    folder: "go",
+    // At its timeout, `go test` names the tests that still run. Those in `dev` take longer
+    // together, so each has a watchdog of its own. `dev/lint` runs all checks of `go vet`.
+    steps: &[
+        "go test -count=1 -race -vet=off -v -timeout 290s ./...",
+        "cd dev && go test -count=1 -race -vet=off -v -timeout 10m ./...",
+    ],
+};
 
-impl Client {
-    pub fn needs(&self) -> Needs {
-        // The conformance suite is written in Python.
-        let mut all_tests = vec![self.toolchain, Tool::Python, Tool::Redis];
-        if self.toolchain == Tool::Maven {
-            all_tests.extend([Tool::Openssl, Tool::Postgres, Tool::Mariadb]);
-        }
+pub const JAVA_COMBINATIONS: Client = Client {
+    folder: "java",
+    steps: &[
+        maven_test!(
+            " -Plong -Dtest='*Test,!ProjectsTest,!FatJarTest,!GeneratedApplicationsTest' -Dsurefire.failIfNoSpecifiedTests=false"
+        ),
+        java_conformance!(""),
+    ],
+};
 
-        Needs {
-            all_tests,
-            some_tests: self.optional_tools.to_vec(),
-        }
-    }
+pub const JAVA_APPLICATIONS: Client = Client {
+    folder: "java",
+    steps: &[maven_test!(
+        " -Plong -Dtest=GeneratedApplicationsTest -Dsurefire.failIfNoSpecifiedTests=false"
+    )],
+};
 
-    fn folder(&self) -> &'static str {
-        self.name
-            .split_once('/')
-            .map_or(self.name, |(folder, _)| folder)
-    }
-}
+pub const JAVA_PROJECTS: Client = Client {
+    folder: "java",
+    steps: &[maven_test!(
+        " -Plong -Dtest=ProjectsTest,FatJarTest -Dsurefire.failIfNoSpecifiedTests=false"
+    )],
+};
+
+pub const NODE_LONG: Client = Client {
+    folder: "node",
+    steps: &["npm run test:long"],
+};
+
+pub const GO_LONG: Client = Client {
+    folder: "go",
+    steps: &[
+        "cd dev && ./lint long",
+        "go test -count=1 -race -v -timeout 20m -tags long -run Long ./...",
+        "cd dev && go test -count=1 -race -v -timeout 1h -tags long -run Long ./...",
+    ],
+};
 
 /// Maven runs too briefly for the JVM's optimizing compiler to pay off.
 const MAVEN_OPTIONS: &str = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC";
@@ -150,9 +107,9 @@ impl GroupRun<'_> {
             let mut command = processes::with_default_signals("sh".as_ref());
             command
                 .args(["-c", step])
-                .current_dir(root.join("clients").join(client.folder()));
+                .current_dir(root.join("clients").join(client.folder));
             command.envs(test_env(root));
-            if client.name == GO_LONG {
+            if self.group.extra_binary == Some(ExtraBinary::Shipped) {
                 command.env(
                     "LEASEHOLD_SHIPPED_PROGRAM",
                     dist::build(root, env::consts::ARCH)?,

@@ -3,15 +3,13 @@
 mod arm64;
 mod binaries;
 mod clients;
-mod combinations;
 mod examples;
 mod failures;
-mod groups;
+pub mod groups;
 mod install;
 mod last_release;
 mod libtest;
 mod lints;
-pub mod needs;
 mod parts;
 mod prepared_release;
 mod progress;
@@ -24,8 +22,8 @@ mod windows;
 
 use crate::tools::Toolbox;
 use binaries::TestBinary;
-use groups::{Group, Lane, MIXED_FLEET};
-use parts::{PARTS, Part};
+use groups::{ExtraBinary, Group, Lane};
+use parts::PARTS;
 use progress::Progress;
 use report::{Report, Row};
 use runner::Setup;
@@ -91,7 +89,7 @@ pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
     if let Some(parts) = &options.long
         && !parts.is_empty()
     {
-        groups.retain(|group| parts.iter().any(|part| part == Part::of(group).name));
+        groups.retain(|group| parts.iter().any(|part| part == group.part));
     }
     let mut groups = select(groups, &options.only)?;
 
@@ -122,9 +120,10 @@ pub fn run(root: &Path, options: &TestOptions) -> io::Result<bool> {
         println!("the build failed, so no test was run\n0 passed, 1 failed");
         return Ok(false);
     };
-    combinations::check(&binaries)?;
+    groups::check_names(root, &binaries)?;
     leave_out(&already_run, &mut binaries, &mut groups);
-    if groups.iter().any(|group| group.name == MIXED_FLEET) {
+    let needs_last_release = |group: &Group| group.extra_binary == Some(ExtraBinary::LastRelease);
+    if groups.iter().any(needs_last_release) {
         last_release::debug_binary(root)?;
     }
     println!("built in {:.0} s", started.elapsed().as_secs_f64());
@@ -166,7 +165,7 @@ fn print_list(groups: &[Group], long: bool) {
     }
 
     for part in &PARTS {
-        if groups.iter().any(|group| Part::of(group) == part) {
+        if groups.iter().any(|group| group.part == part.name) {
             println!("{:20}{}", part.name, part.description);
         }
     }
@@ -243,7 +242,7 @@ mod tests {
     use super::*;
 
     fn group(name: &str) -> Group {
-        Group::new(name, groups::Kind::Docs, needs::Needs::default())
+        Group::new(name, groups::Kind::Docs)
     }
 
     #[test]

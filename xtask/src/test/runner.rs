@@ -219,6 +219,11 @@ impl GroupRun<'_> {
         if is_ci() {
             return self.fail(&format!("{test} was skipped, which fails in CI: {reason}"));
         }
+        self.count_skip(test, reason);
+    }
+
+    /// Like [`GroupRun::skip`], but also passes in CI.
+    pub(super) fn count_skip(&mut self, test: &str, reason: &str) {
         self.result.counts.skipped += 1;
         self.note(&format!("{test} was skipped: {reason}"));
     }

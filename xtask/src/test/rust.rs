@@ -1,11 +1,12 @@
 //! Runs the groups of Rust tests.
 
 use super::binaries::TestBinary;
-use super::groups::{MIXED_FLEET, Selection};
+use super::groups::{ExtraBinary, Selection, TABLE};
 use super::report::Counts;
 use super::runner::GroupRun;
-use super::{combinations, core_count, failures, last_release, libtest};
+use super::{core_count, failures, last_release, libtest};
 use crate::{cargo, processes, tools};
+use leasehold_testkit::skip;
 use std::process::Command;
 use std::{env, io};
 
@@ -29,7 +30,7 @@ impl GroupRun<'_> {
         for binary in &setup.binaries {
             let is_selected = |test: &&str| {
                 selection.selects(binary.target.as_deref(), test)
-                    && (setup.long || !combinations::contains(&self.group.name, test))
+                    && (setup.long || !self.group.is_combination(test))
             };
             let tests: Vec<&str> = binary
                 .tests
@@ -104,7 +105,12 @@ impl GroupRun<'_> {
         self.result.counts.passed -= counts.passed.min(skips.len() as u64);
         self.skip_for_missing_tools(lacked_tool.len() as u64);
         for (test, reason) in skips {
-            self.skip(test, reason);
+            // No installation can help, and a group on another server runs this test.
+            if reason.starts_with(skip::SERVER_LACKS) {
+                self.count_skip(test, reason);
+            } else {
+                self.skip(test, reason);
+            }
         }
 
         // The harness captures neither the output of a test's child processes, nor that of a crash.
@@ -120,9 +126,7 @@ impl GroupRun<'_> {
 
         for test in failed {
             if let Some(tool) = libtest::missing_tool(lines, test) {
-                self.note(&format!(
-                    "{test} uses {tool}: add it to xtask/src/test/needs.rs"
-                ));
+                self.note(&format!("{test} uses {tool}: add it to {TABLE}"));
             } else if libtest::is_startup_failure(lines, test) {
                 self.retry(binary, test, flag)?;
             } else {
@@ -173,13 +177,13 @@ impl GroupRun<'_> {
         let mut command = processes::with_default_signals(binary.path.as_os_str());
         command.arg("--exact").current_dir(&binary.package_dir);
         command.env("RUST_TEST_THREADS", self.test_threads().to_string());
-        if self.group.name == MIXED_FLEET {
+        if self.group.extra_binary == Some(ExtraBinary::LastRelease) {
             command.env(
                 last_release::BINARY_VARIABLE,
                 last_release::debug_binary(root)?,
             );
         }
-        if self.setup.long && ["page", "many_locks"].contains(&self.group.name.as_str()) {
+        if self.setup.long && self.group.extra_binary == Some(ExtraBinary::Shipped) {
             command.env(
                 "LEASEHOLD_SHIPPED_PROGRAM",
                 crate::dist::build(root, env::consts::ARCH)?,

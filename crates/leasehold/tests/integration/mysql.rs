@@ -5,6 +5,7 @@ use crate::support::scenarios::{self, acquire, acquire_short, open_error};
 use leasehold::{Client, ErrorKind, Guard, GuardState};
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::skip;
 use leasehold_testkit::sqlx::{Connection, Executor, MySqlConnection};
 use std::time::Duration;
 
@@ -458,6 +459,7 @@ async fn standby_sends_at_most_six_statements_per_second() {
 fn start_with_plugin(library: &str, identified_via: &str) -> Option<MysqlServer> {
     let server = start_server();
     if !server.query("SELECT VERSION()")[0].contains("MariaDB") {
+        skip::server_lacks(library);
         return None;
     }
 

@@ -8,6 +8,7 @@ use crate::support::redis::{RedisServer, residue};
 use leasehold::{Client, Durability, ErrorKind, LossReason, Mutex};
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::sentinel::wait_until_linked;
+use leasehold_testkit::skip;
 use std::time::{Duration, Instant};
 
 const TTL: Duration = Duration::from_secs(4);
@@ -340,7 +341,7 @@ fn supports_waitaof(server: &RedisServer) -> bool {
 async fn fsync_lock_needs_ttl_that_fits_appendfsync() {
     let server = RedisServer::start_with(&["--appendonly", "yes", "--appendfsync", "everysec"]);
     if !supports_waitaof(&server) {
-        return;
+        return skip::server_lacks("WAITAOF");
     }
     let client = Client::connect(&server.url()).await.unwrap();
     let lock = |seconds| {
@@ -392,7 +393,7 @@ async fn fsync_lock_needs_ttl_that_fits_appendfsync() {
 async fn fsync_lock_survives_server_crash() {
     let mut server = RedisServer::start_with(&["--appendonly", "yes", "--appendfsync", "everysec"]);
     if !supports_waitaof(&server) {
-        return;
+        return skip::server_lacks("WAITAOF");
     }
     let client = Client::connect(&server.url()).await.unwrap();
     let long_lock = client.mutex("a").unwrap().ttl(Duration::from_secs(600));

@@ -6,6 +6,7 @@ use crate::support::redis::{RedisServer, call_counts, count};
 use futures_util::future::join_all;
 use leasehold::{Client, Durability, Error, ErrorKind, Lock, LossReason};
 use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::skip;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -417,7 +418,7 @@ async fn replica_that_loads_its_snapshot_stops_no_grant() {
     let interval = ["loading-process-events-interval-bytes", "1024"];
     let is_supported = replica.try_query::<()>(&["CONFIG", "SET", interval[0], interval[1]]);
     if is_supported.is_err() {
-        return;
+        return skip::server_lacks(interval[0]);
     }
     // Loading takes a minute.
     replica.query::<()>(&["CONFIG", "SET", "key-load-delay", "20000"]);

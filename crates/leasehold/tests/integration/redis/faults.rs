@@ -7,6 +7,7 @@ use leasehold::engine::{Event, Operation, Request};
 use leasehold::{ErrorKind, Released, Token};
 use leasehold_core::{ClaimReply, LeaseSpan, ReleaseReply};
 use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::skip;
 use leasehold_wire::Space;
 use std::time::Duration;
 
@@ -404,8 +405,8 @@ async fn server_with_too_few_replicas_is_unavailable() {
         .query::<String>(&["INFO", "server"])
         .contains("redis_version:6.0.")
     {
-        // It ignores `min-replicas-to-write` in scripts, which `doctor` reports.
-        return;
+        // `doctor` reports that.
+        return skip::server_lacks("min-replicas-to-write in scripts");
     }
     let client = Client::open(&server.url()).await;
     let (claim, _) = client.hold("held").await;
