@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from chaos.checker import IN_FLIGHT, Anomaly
-from chaos.history import Fault
+from chaos.checker import IN_FLIGHT, Anomaly, is_from_old_primary, missed_recovery
+from chaos.history import Fault, Hold
 from chaos.network import Network, now, sh
 from chaos.promises import Promises
 
@@ -69,23 +69,60 @@ class Result:
 
         for check in self.report["checks"]:
             for example in check["examples"]:
-                yield self._anomaly(example, faults, promises)
+                anomaly = self._anomaly(example)
+                # Its locks are never durable, so a failover that can lose a release can lose a
+                # grant too.
+                if promises.failover_loses_releases and example["holds"]:
+                    anomaly.admitted = self._is_admitted(check["id"], example["holds"], faults)
+                yield anomaly
 
-    def _anomaly(self, example: dict[str, Any], faults: list[Fault], promises: Promises) -> Anomaly:
+    def _anomaly(self, example: dict[str, Any]) -> Anomaly:
         if not example["holds"]:
             end = self.start + self.report["elapsed_ms"] / 1000
             return Anomaly("verify", self.report["prefix"], end, end, example["message"])
 
-        hold = example["holds"][-1]
-        start, end = (self.start + hold[name] / 1000 for name in ("from_ms", "until_ms"))
-        ttl = self.report["ttl_ms"] / 1000
+        hold = self._hold(example["holds"][-1])
+        return Anomaly("verify", hold.lock, hold.start, hold.end, example["message"])
 
-        # Its locks are never durable, so a failover that can lose a release can lose a grant too.
-        admitted = promises.failover_loses_releases and any(
-            fault.failover and fault.start - IN_FLIGHT <= end and start <= fault.settled + ttl
-            for fault in faults
-        )
-        return Anomaly("verify", hold["lock"], start, end, example["message"], admitted)
+    def _is_admitted(self, check: str, views: list[dict[str, Any]], faults: list[Fault]) -> bool:
+        holds = [self._hold(view) for view in views]
+        last = holds[-1]
+        failovers = [fault for fault in faults if fault.failover]
+        match check:
+            case "exclusion":
+                return any(
+                    missed_recovery(hold, last.start, faults) or _was_away(hold, failovers)
+                    for hold in holds
+                )
+            # A lost witness had a second holder, at some time before `verify` noticed it.
+            case "no_loss" if last.lock.startswith(self.report["prefix"] + "witness-"):
+                spans = filter(None, (fault.served_by_old_primary.get(HOST) for fault in faults))
+                return any(
+                    first <= last.end and last.start <= end + IN_FLIGHT for first, end in spans
+                )
+            case "no_loss":
+                return any(
+                    fault.start - IN_FLIGHT <= last.end and last.start <= fault.settled + last.ttl
+                    for fault in failovers
+                )
+            case "tokens_per_lock" | "unique_tokens" | "tokens_across_locks":
+                return any(is_from_old_primary(hold, faults) for hold in holds)
+        return False
+
+    def _hold(self, view: dict[str, Any]) -> Hold:
+        start, end = (self.start + view[name] / 1000 for name in ("from_ms", "until_ms"))
+        ttl = self.report["ttl_ms"] / 1000
+        return Hold(HOST, view["lock"], "", ttl, start, start, end=end, reason=view["ending"])
+
+
+def _was_away(hold: Hold, failovers: list[Fault]) -> bool:
+    """Return whether a hold outlasted its primary in a process that `verify` killed or paused.
+
+    The report does not list the pauses, but each one lasts until the leases have expired.
+    """
+    return hold.reason in ("killed", "expired") and any(
+        hold.start <= fault.available and fault.start <= hold.end for fault in failovers
+    )
 
 
 def load(folder: Path, zero: float) -> Result | None:

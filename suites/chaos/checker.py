@@ -57,12 +57,13 @@ def exclusion(history: History, promises: Promises) -> Iterator[Anomaly]:
         for hold in (hold for hold in holds if hold.was_usable):
             rivals = [other for other in current if other.end > hold.start]
             current = [*rivals, hold]
-            limit = {"permit": PERMITS, "read": math.inf}.get(hold.mode, 1)
-            if len(current) > (1 if any(each.is_exclusive for each in current) else limit):
+            if _are_too_many(current):
                 end = min(hold.end, max(other.end for other in rivals))
                 others = " and ".join(map(str, rivals))
                 text = f"{hold} held it beside {others} for {end - hold.start:.2f} s"
-                admitted = _is_after_lossy_failover(hold, history, promises)
+                # A holder that has missed a recovery excuses itself, but none of the others.
+                known = [h for h in current if not missed_recovery(h, hold.start, history.faults)]
+                admitted = promises.failover_loses_writes and not _are_too_many(known)
                 yield Anomaly("exclusion", lock, hold.start, end, text, admitted)
 
 
@@ -84,7 +85,7 @@ def token_order(history: History, promises: Promises) -> Iterator[Anomaly]:
             ]
             if other := next((each for each in earlier if each and each.token >= hold.token), None):
                 text = f"{hold} came after {other} of {other.lock}"
-                admitted = _had_two_primaries(hold.start, history, promises)
+                admitted = _are_unordered(hold, other, history, promises)
                 yield Anomaly("token order", lock, hold.start, hold.end, text, admitted)
 
 
@@ -102,7 +103,7 @@ def fenced_register(history: History, promises: Promises) -> Iterator[Anomaly]:
         if accepted:
             writers[hold.lock] = hold
         # Between the holders of two primaries, only the tokens define which is the newer one.
-        is_unordered = accepted and _had_two_primaries(last.start, history, promises)
+        is_unordered = accepted and _are_unordered(hold, last, history, promises)
         if hold.start < last.start and not is_unordered:
             verb = "accepted" if accepted else "rejected"
             text = f"a write of {hold} was {verb} after one of {last}"
@@ -141,6 +142,30 @@ def recovery_time(history: History, promises: Promises) -> Iterator[Anomaly]:
             idle_since = max(idle_since, hold.last_seen)
 
 
+def missed_recovery(hold: Hold, time: float, faults: list[Fault]) -> bool:
+    """Return whether a new primary may not know of a hold at this time (reference/guarantees.md).
+
+    That needs a holder that was away for the whole pause, or that an old primary still served. It
+    lasts until the lease that the holder got from the old primary has expired.
+    """
+    for fault in (fault for fault in faults if fault.failover):
+        if hold.client in fault.cut_off:
+            is_old_grant = hold.start <= fault.healed
+            if is_old_grant and fault.start <= time <= fault.healed + hold.ttl:
+                return True
+        if served := fault.served_by_old_primary.get(hold.client):
+            first, last = served
+            if hold.start <= last + IN_FLIGHT and first <= time <= last + hold.ttl:
+                return True
+    return False
+
+
+def is_from_old_primary(hold: Hold, faults: list[Fault]) -> bool:
+    """Return whether a hold began while an old primary served its client beside the new one."""
+    spans = filter(None, (fault.served_by_old_primary.get(hold.client) for fault in faults))
+    return any(first - IN_FLIGHT <= hold.start <= last + IN_FLIGHT for first, last in spans)
+
+
 class _LargestToken:
     """Looks up the largest token among the holds that started before a given time."""
 
@@ -168,18 +193,17 @@ class _Gap:
     """Those that were still waiting at its end."""
 
 
-def _had_two_primaries(time: float, history: History, promises: Promises) -> bool:
-    """Return whether an old primary could grant locks beside its successor."""
-    return promises.failover_loses_writes and any(
-        fault.failover and fault.start <= time <= fault.settled for fault in history.faults
-    )
+def _are_too_many(holds: list[Hold]) -> bool:
+    """Return whether one lock cannot have all these holders at once."""
+    if any(hold.is_exclusive for hold in holds):
+        return len(holds) > 1
+    return sum(hold.mode == "permit" for hold in holds) > PERMITS
 
 
-def _is_after_lossy_failover(hold: Hold, history: History, promises: Promises) -> bool:
-    """Return whether a hold began while an old primary accepted writes, or within one TTL."""
+def _are_unordered(one: Hold, other: Hold, history: History, promises: Promises) -> bool:
+    """Return whether two tokens may come from two primaries that served at once."""
     return promises.failover_loses_writes and any(
-        fault.failover and fault.start <= hold.start <= fault.settled + hold.ttl
-        for fault in history.faults
+        is_from_old_primary(hold, history.faults) for hold in (one, other)
     )
 
 
@@ -215,6 +239,9 @@ def _waiter_deadline(waiter: Hold, gap: _Gap, history: History, promises: Promis
         if fault.start > deadline + SLACK:
             break
         deadline = max(deadline, fault.outage_end(waiter.client) + resume)
+        for pause_start in _pause_starts(fault, promises):
+            if pause_start <= deadline + SLACK:
+                deadline = max(deadline, pause_start + promises.pause + resume)
         # An *orphan* is a lease that no client releases, so a waiter must wait for its expiry. A
         # probe locks a name that no other client wants, and so meets none.
         if waiter.mode != "probe":
@@ -228,6 +255,14 @@ def _waiter_deadline(waiter: Hold, gap: _Gap, history: History, promises: Promis
             switch = ACCESS_LEASE if fault.cut_off else DEFAULT_TTL + 3
             deadline = max(deadline, fault.healed + switch)
     return deadline
+
+
+def _pause_starts(fault: Fault, promises: Promises) -> Iterator[float]:
+    """Return the times from which a client can open a recovery because of a fault."""
+    if fault.failover:
+        yield fault.available
+        if fault.cut_off and promises.pauses_for_late_client:
+            yield fault.healed
 
 
 def _last_orphan(fault: Fault, gap: _Gap, promises: Promises) -> float:

@@ -13,10 +13,11 @@ from dataclasses import dataclass
 from signal import SIGCONT, SIGSTOP
 
 from chaos.history import Fault
+from chaos.monitor import Monitor
 from chaos.network import Route, between, now, sleep_until, wait_for
 from chaos.promises import DEFAULT_TTL, SHORT_TTL, survivable
 from chaos.stores.base import Store
-from chaos.stores.redis import Redlock
+from chaos.stores.redis import Cluster, Redlock, Sentinel
 
 CLIENTS = ("c1", "c2", "c3")
 
@@ -101,6 +102,9 @@ class Nemesis:
 
     def _fail_primary(self, step: Step, fault: Fault) -> None:
         network, primary = self.network, fault.server
+        is_replicated_redis = isinstance(self.store, Sentinel | Cluster)
+        monitor = Monitor(self.store, primary) if is_replicated_redis else None
+        fault.start = now()
         match step.kind:
             case "isolate-primary":
                 network.isolate(primary)
@@ -121,10 +125,15 @@ class Nemesis:
         fault.failover = True
         # 0 means that the store stays unavailable until it has recovered: see `inject`.
         fault.available = now() if self.store.fail_over(primary, self.durable) else 0
-        sleep_until(max(fault.start + step.duration, now() + 4))
+        replaced = now()
+        sleep_until(max(fault.start + step.duration, replaced + 4))
         network.send_signal(primary, SIGCONT)
         self.store.restore(primary, killed=step.kind == "kill-primary")
         fault.healed = now()
+
+        if monitor:
+            wait_for("the old primary to step down", self.store.is_healthy)
+            fault.served_by_old_primary = monitor.stop(since=replaced)
 
     def _fail_clients(self, step: Step, fault: Fault) -> None:
         network, client, servers = self.network, step.client, self.store.hosts

@@ -37,6 +37,8 @@ class Fault:
     """Whether a client could reach the old primary during the failover."""
     intermittent: bool = False
     """Whether some packets of the clients that are cut off still arrived."""
+    served_by_old_primary: dict[str, tuple[float, float]] = field(default_factory=dict)
+    """For each client, its first and last write that the old primary ran after the failover."""
 
     def outage_end(self, client: str) -> float:
         """Return from when a client could use the store again."""
@@ -125,7 +127,12 @@ def load(folder: Path) -> History:
     history = History([], end=events[-1]["time"] - zero, zero=zero)
     for fields in _read_lines(folder / FAULTS):
         times = {name: fields[name] - zero for name in ("start", "available", "healed", "settled")}
-        history.faults.append(Fault(**fields | times))
+        fault = Fault(**fields | times)
+        fault.served_by_old_primary = {
+            client: (first - zero, last - zero)
+            for client, (first, last) in fault.served_by_old_primary.items()
+        }
+        history.faults.append(fault)
     current: dict[str, Hold] = {}
     for event in events:
         time = event["time"] - zero

@@ -8,6 +8,9 @@ SHORT_TTL = 6.0
 RECONNECT = 1.0
 """How long a client may take to reconnect after an outage (reference/timing.md)."""
 
+REDIS_PAUSE = 4.0
+"""The longest pause of a recovery on Redis (reference/timing.md)."""
+
 
 def heartbeat(ttl: float) -> float:
     """Return a waiter's heartbeat interval (concepts/how-a-lock-works.md)."""
@@ -27,9 +30,13 @@ class Promises:
     """How one topology differs from the guarantees that hold on every store."""
 
     failover_loses_writes: bool = False
-    """A failover can lose a grant, and an old primary can still grant locks (stores/redis.md)."""
+    """A lock can be lost if its holder misses the recovery after a failover (stores/redis.md)."""
     failover_loses_releases: bool = False
     """A failover can lose a release, so the lock stays until it expires (stores/redis.md)."""
+    pause: float = 0
+    """For how long a new primary grants no lock, so that holders can restore theirs."""
+    pauses_for_late_client: bool = False
+    """A client that returns with proof of lost data starts another pause (stores/redis.md)."""
     tokens_per_lock: bool = False
     """Tokens of different locks are not ordered (reference/guarantees.md)."""
     runs_abandoned_requests: bool = False

@@ -38,6 +38,7 @@ class Run:
         self.topology = TOPOLOGIES[name]
         self.network = Network([*self.topology.store.hosts, *CLIENTS, background.HOST], folder)
         self.store = self.topology.store(self.network)
+        self.url = self.store.url() + self.topology.url_options
         self.processes: dict[str, list[subprocess.Popen[bytes]]] = {}
         self.verify: background.Verify | None = None
 
@@ -55,8 +56,7 @@ class Run:
         grants = [f'probe-{client}", "event": "grant"' for client in CLIENTS]
         wait_for("the first grants", lambda: all(grant in events.read_text() for grant in grants))
         if self.topology.has_background_load:
-            url = self.store.url()
-            self.verify = background.Verify(self.network, url, background_rate, self.seed)
+            self.verify = background.Verify(self.network, self.url, background_rate, self.seed)
             wait_for("the background load", self.verify.has_workers)
 
     def start_client(self, client: str) -> None:
@@ -65,7 +65,7 @@ class Run:
         for quiet in (False, True):
             job = Job(
                 client=client,
-                url=self.store.url(),
+                url=self.url,
                 fallback=self.store.fallback_url(),
                 durable=self.topology.durable,
                 mutexes_only=self.topology.mutexes_only,

@@ -1,10 +1,10 @@
 """The deployments under test: their servers, their faults and their promises."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from chaos.faults import COMMON_FAULTS, QUORUM_FAULTS
-from chaos.promises import Promises
+from chaos.promises import REDIS_PAUSE, Promises
 from chaos.stores.base import Store
 from chaos.stores.consensus import Etcd, ZooKeeper
 from chaos.stores.databases import Fallback, Galera, MovingAddress, PostgresPair
@@ -18,6 +18,7 @@ class Topology:
     store: type[Store]
     promises: Promises
     faults: Sequence[str] = COMMON_FAULTS
+    url_options: str = ""
     durable: bool = False
     """Whether each grant and renewal waits for one replica."""
     mutexes_only: bool = False
@@ -25,19 +26,21 @@ class Topology:
     """Whether `leasehold verify` runs beside the clients."""
 
 
+# The manual admits that a failover can promote a replica that lacks a durable lock. These faults
+# never make one lag, so two holders would be the client's fault.
+DURABLE_REDIS = Promises(
+    failover_loses_releases=True, pause=REDIS_PAUSE, pauses_for_late_client=True
+)
+REPLICATED_REDIS = replace(DURABLE_REDIS, failover_loses_writes=True)
+
 TOPOLOGIES = {
-    "sentinel": Topology(
-        Sentinel, Promises(failover_loses_writes=True, failover_loses_releases=True)
-    ),
-    # The manual admits that a failover can promote a replica that lacks a durable lock. These
-    # faults never make one lag, so two holders would be the client's fault.
-    "sentinel-durable": Topology(Sentinel, Promises(failover_loses_releases=True), durable=True),
-    "cluster": Topology(
-        Cluster,
-        Promises(failover_loses_writes=True, failover_loses_releases=True, tokens_per_lock=True),
-    ),
+    "sentinel": Topology(Sentinel, REPLICATED_REDIS),
+    "sentinel-durable": Topology(Sentinel, DURABLE_REDIS, durable=True),
+    # No grant waits for a replica, so only the recovery prevents a second holder.
+    "sentinel-async": Topology(Sentinel, REPLICATED_REDIS, url_options="?replicas=0"),
+    "cluster": Topology(Cluster, replace(REPLICATED_REDIS, tokens_per_lock=True)),
     "cluster-durable": Topology(
-        Cluster, Promises(failover_loses_releases=True, tokens_per_lock=True), durable=True
+        Cluster, replace(DURABLE_REDIS, tokens_per_lock=True), durable=True
     ),
     "redlock": Topology(
         Redlock,

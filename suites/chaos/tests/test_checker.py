@@ -2,6 +2,7 @@
 
 import itertools
 import math
+from dataclasses import replace
 from xml.etree import ElementTree
 
 import pytest
@@ -36,6 +37,16 @@ def failover(span: range) -> Fault:
     return Fault("kill-primary", start, "s1", [], start + 4, end, settled=end, failover=True)
 
 
+def split_brain(span: range, **served: tuple[float, float]) -> Fault:
+    """Return a failover after which the old primary still ran writes of these clients."""
+    fault = failover(span)
+    return replace(fault, kind="split-primary", split_brain=True, served_by_old_primary=served)
+
+
+def failover_without(span: range, client: str) -> Fault:
+    return replace(split_brain(span), kind="isolate-primary-and-client", cut_off=[client])
+
+
 def violations(history: History, promises: Promises = STRICT) -> set[str]:
     history.end = 200
     return {each.check for each in checker.check(history, promises) if not each.admitted}
@@ -60,13 +71,56 @@ def test_too_many_holders_break_exclusion(modes: str, is_allowed: bool) -> None:
     assert violations(History(holds)) == (set() if is_allowed else {"exclusion"})
 
 
-def test_an_overlap_is_admitted_only_near_a_lossy_failover() -> None:
-    holds = [hold("c1", range(50, 60), 1), hold("c2", range(55, 65), 2)]
+@pytest.mark.parametrize(
+    "fault",
+    [
+        pytest.param(failover_without(range(45, 58), "c1"), id="the holder is away"),
+        pytest.param(failover_without(range(45, 58), "c2"), id="its rival is cut off"),
+        pytest.param(split_brain(range(45, 58), c1=(49, 58)), id="two primaries serve"),
+        pytest.param(split_brain(range(30, 70), c1=(34, 41)), id="its old lease still lasts"),
+    ],
+)
+def test_a_holder_that_misses_the_recovery_may_overlap(fault: Fault) -> None:
+    holds = [hold("c1", range(40, 60), 1), hold("c2", range(55, 65), 2)]
 
-    assert violations(History(holds, [failover(range(40, 52))]), LOSSY) == set()
-    assert violations(History(holds, [failover(range(40, 52))]), STRICT) == {"exclusion"}
-    assert violations(History(holds, [failover(range(5, 15))]), LOSSY) == {"exclusion"}
-    assert violations(History(holds, [partition(range(40, 52), "c1")]), LOSSY) == {"exclusion"}
+    assert violations(History(holds, [fault]), LOSSY) == set()
+    assert violations(History(holds, [fault]), STRICT) == {"exclusion"}
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        pytest.param(failover(range(45, 58)), id="the old primary is dead"),
+        pytest.param(split_brain(range(45, 58)), id="the old primary serves no client"),
+        pytest.param(split_brain(range(45, 58), c3=(49, 58)), id="it serves another client"),
+        pytest.param(split_brain(range(45, 58), c1=(57, 58)), id="it serves the holder later"),
+        pytest.param(split_brain(range(25, 58), c1=(29, 35)), id="it served an earlier hold"),
+        pytest.param(failover_without(range(45, 58), "c3"), id="another client is away"),
+        pytest.param(failover_without(range(25, 35), "c1"), id="the holder was back before"),
+        pytest.param(partition(range(45, 58), "c1"), id="the primary stays"),
+    ],
+)
+def test_a_failover_alone_excuses_no_overlap(fault: Fault) -> None:
+    holds = [hold("c1", range(40, 60), 1), hold("c2", range(55, 65), 2)]
+
+    assert violations(History(holds, [fault]), LOSSY) == {"exclusion"}
+
+
+@pytest.mark.parametrize(
+    "fault", [failover_without(range(10, 20), "c1"), split_brain(range(10, 60), c1=(14, 20))]
+)
+@pytest.mark.parametrize(("granted", "found"), [(49, set()), (51, {"exclusion"})])
+def test_the_excuse_expires_with_the_old_lease(fault: Fault, granted: int, found: set[str]) -> None:
+    holds = [hold("c1", range(5, 60), 1), hold("c2", range(granted, 65), 2)]
+
+    assert violations(History(holds, [fault]), LOSSY) == found
+
+
+@pytest.mark.parametrize(("others", "found"), [(2, set()), (3, {"exclusion"})])
+def test_an_absent_holder_excuses_only_its_own_permit(others: int, found: set[str]) -> None:
+    holds = [hold(f"c{n}", range(10 * n, 60), n, "permit") for n in range(1, others + 2)]
+
+    assert violations(History(holds, [failover_without(range(15, 70), "c1")]), LOSSY) == found
 
 
 @pytest.mark.parametrize("mode", ["mutex", "permit", "read"])
@@ -76,9 +130,24 @@ def test_an_overlap_is_admitted_only_near_a_lossy_failover() -> None:
 def test_a_later_grant_needs_a_larger_token(mode: str, token: int, found: set[str]) -> None:
     holds = [hold("c1", range(1, 2), 7, mode), hold("c2", range(3, 4), token, mode)]
 
-    assert violations(History(holds, [failover(range(9))]), STRICT) == found
-    assert violations(History(holds, [failover(range(2))]), LOSSY) == found
-    assert violations(History(holds, [failover(range(9))]), LOSSY) == set()
+    assert violations(History(holds)) == found
+
+
+@pytest.mark.parametrize(
+    ("fault", "is_admitted"),
+    [
+        (split_brain(range(40, 70), c1=(44, 70)), True),
+        (split_brain(range(40, 70), c2=(44, 70)), True),
+        (split_brain(range(40, 70), c3=(44, 70)), False),
+        (split_brain(range(40, 70), c1=(44, 46), c2=(65, 70)), False),
+        (failover(range(40, 70)), False),
+    ],
+)
+def test_only_two_primaries_explain_a_smaller_token(fault: Fault, is_admitted: bool) -> None:
+    history = History([hold("c1", range(50, 52), 7), hold("c2", range(55, 57), 6)], [fault])
+
+    assert violations(history, LOSSY) == (set() if is_admitted else {"token order"})
+    assert violations(history, STRICT) == {"token order"}
 
 
 def test_a_waiter_needs_a_larger_token_than_its_predecessor() -> None:
@@ -143,6 +212,26 @@ def test_an_idle_lock_is_granted_within_the_bound(
     assert found(in_time) == set()
     assert found(too_late) == {"recovery time"}
     assert found(math.inf) == {"recovery time"}
+
+
+@pytest.mark.parametrize(
+    ("fault", "asked", "in_time", "too_late"),
+    [
+        (failover(range(12, 60)), 13, 23, 25),
+        (failover(range(12, 60)), 61, 64, 66),
+        (failover_without(range(12, 60), "c1"), 13, 23, 25),
+        (failover_without(range(12, 60), "c1"), 61, 67, 69),
+    ],
+)
+def test_a_recovery_adds_its_pause_to_the_bound(
+    fault: Fault, asked: float, in_time: float, too_late: float
+) -> None:
+    def found(granted: float) -> set[str]:
+        probe = replace(waiter("c2", asked, granted), mode="probe")
+        return violations(History([probe], [fault]), Promises(pause=4, pauses_for_late_client=True))
+
+    assert found(in_time) == set()
+    assert found(too_late) == {"recovery time"}
 
 
 def test_on_etcd_a_ttl_counts_from_the_first_waiter() -> None:

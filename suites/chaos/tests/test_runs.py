@@ -47,11 +47,11 @@ def test_a_brief_run_keeps_every_promise(tmp_path: Path, names: list[str]) -> No
 
 
 def test_a_split_brain_fails_where_it_is_not_admitted(tmp_path: Path) -> None:
-    require(TOPOLOGIES["sentinel"].store.programs)
+    require(TOPOLOGIES["sentinel-async"].store.programs)
     fault = ("--fault", "isolate-primary-and-client", "--seed", 3)
 
-    plain = chaos("--store", "sentinel", *fault, "--seconds", 45, "--out", tmp_path)
-    (tmp_path / "sentinel").rename(tmp_path / "sentinel-durable")
+    plain = chaos("--store", "sentinel-async", *fault, "--seconds", 45, "--out", tmp_path)
+    (tmp_path / "sentinel-async").rename(tmp_path / "sentinel-durable")
     strict = chaos("--recheck", "--out", tmp_path)
 
     assert plain.returncode == 0, plain.stdout + plain.stderr
