@@ -39,27 +39,39 @@ pub fn rows(long: bool) -> Vec<Group> {
     .concat()
 }
 
-/// The tests that start a Cluster set `cluster-port`, which Redis 7 introduced.
+/// Redis 6.0 has no `cluster-port`, no ACL rules for channels, and no option that slows its loading.
 fn redis_modules() -> Vec<Group> {
     let redis = |name| module(name).uses(&[Redis]);
 
     vec![
-        rust("redis", Selection::of(&["redis"]).without(&["list::"]))
+        rust(
+            "redis",
+            Selection::of(&["redis"]).without(&["list::", "services::"]),
+        )
+        .uses(&[Redis])
+        .since_redis_7(&[
+            "cluster",
+            "not_granted_without_pubsub",
+            "waiter_without_pubsub",
+            "loading_server",
+        ])
+        // These use native releases, ACLs, out-of-memory errors, replica roles, and what the
+        // scripts read in `INFO`.
+        .version_specific(&[
+            "batch_keeps",
+            "uncontended_cycle",
+            "acl_",
+            "full_memory",
+            "replica_is_unavailable",
+            "recovery::restoring::",
+            "eviction::copy_outlasts",
+            "eviction::delete_frees",
+            "eviction::user_without_info",
+        ]),
+        // These mocks assume the commands and the errors of Redis 7.
+        rust("redis/services", Selection::of(&["redis::services"]))
             .uses(&[Redis, Lua])
-            .since_redis_7(&["cluster"])
-            // These use native releases, ACLs, out-of-memory errors, replica roles, and what the
-            // scripts read in `INFO`.
-            .version_specific(&[
-                "batch_keeps",
-                "uncontended_cycle",
-                "acl_",
-                "full_memory",
-                "replica_is_unavailable",
-                "recovery::restoring::",
-                "eviction::copy_outlasts",
-                "eviction::delete_frees",
-                "eviction::user_without_info",
-            ]),
+            .on_installed_redis_only(),
         // These fill the machine.
         rust("redis/list", Selection::of(&["redis::list"]))
             .uses(&[Redis])
