@@ -220,6 +220,35 @@ mod servers {
         assert_witness_was_lost(code, &stdout);
     }
 
+    /// With its default URL, the run restores each lock that it holds.
+    #[test]
+    fn lost_reservation_and_cooldown_are_violations() {
+        let server = RedisServer::start();
+        let options = [&["--json"], &LIGHT_LOAD[..]].concat();
+        let run = OpenRun::start(&["--url", &server.plain_url()], &options);
+
+        // One flush could fall between two witnesses of a name, which are 8 s apart.
+        for _ in 0..2 {
+            server.send_inline("FLUSHALL").unwrap();
+            sleep(Duration::from_secs(1));
+        }
+
+        let (code, stdout) = run.stop();
+        assert_witness_was_lost(code, &stdout);
+        for loss in ["lost a reservation", "lost a cooldown"] {
+            assert!(stdout.contains(loss), "{stdout}");
+        }
+    }
+
+    #[test]
+    fn server_without_publish_passes() {
+        let server = RedisServer::start();
+        server.query::<()>(&["ACL", "SETUSER", "default", "-publish"]);
+        let options = [&["--json"], &LIGHT_LOAD[..]].concat();
+
+        OpenRun::start(&["--url", &server.url()], &options).stop_without_violation();
+    }
+
     #[test]
     fn restart_with_data_passes_and_its_outage_is_measured() {
         let mut server =

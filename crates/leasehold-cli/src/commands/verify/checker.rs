@@ -18,7 +18,7 @@
 //! A fault in a batch rarely gives one lock two holders, but it repeats a token far more often. So
 //! every grant is compared with every other, wherever the store has one token order.
 
-use super::history::{Cause, Disturbance, FinalState, Hold, HoldEnding, RunHistory};
+use super::history::{Cause, Disturbance, FinalState, Hold, HoldEnding, RunHistory, WitnessKind};
 use serde::Serialize;
 
 /// What the store promises, besides what every store does.
@@ -107,8 +107,14 @@ pub fn judge(history: &RunHistory, promises: Promises) -> Judgement {
 
     // Nothing excuses these, since each had a second holder.
     for witness in &history.witnesses.lost {
-        let message = "the store lost a witness lock or expired it early, and granted it again";
-        judgement.report(Property::NoLoss, message, &[witness]);
+        let message = match witness.kind {
+            WitnessKind::Held => {
+                "the store lost a witness lock or expired it early, and granted it again"
+            }
+            WitnessKind::Reservation => "the store lost a reservation, and granted its lock again",
+            WitnessKind::Cooldown => "the store lost a cooldown, and granted its lock again",
+        };
+        judgement.report(Property::NoLoss, message, &[&witness.hold]);
     }
 
     if let FinalState::Taken { name, holder } = &history.final_state {

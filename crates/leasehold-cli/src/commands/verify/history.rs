@@ -16,11 +16,29 @@ pub struct RunHistory {
 pub struct WitnessHistory {
     pub kept: u64,
     /// Those whose lock the store granted again before their deadline.
-    pub lost: Vec<Hold>,
+    pub lost: Vec<LostWitness>,
     /// How many should have outlasted an outage, but expired before they could be checked.
     pub expired: u64,
     /// The periods in which their requests failed.
     pub outages: Vec<Disturbance>,
+}
+
+/// A witness whose lock the store has granted again.
+#[derive(Clone, Copy, Debug)]
+pub struct LostWitness {
+    pub kind: WitnessKind,
+    pub hold: Hold,
+}
+
+/// How a witness keeps its lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WitnessKind {
+    /// The supervisor holds it.
+    Held,
+    /// It is detached.
+    Reservation,
+    /// It was released before the end of its `min_hold`.
+    Cooldown,
 }
 
 /// One hold, as its holder saw it.

@@ -4,12 +4,20 @@
 //! back empty. A *witness* is a mutex with a fixed lease, which the supervisor holds. Most have a
 //! long lease and are replaced in turn, so that one is always a recent write. Two are checked just
 //! before their deadline, which finds early expiry.
+//!
+//! The supervisor's client restores the locks that it holds after a loss of data. So one witness is a
+//! reservation and one a cooldown, which only the store can keep.
 
-use super::history::{Cause, Disturbance, Hold, HoldEnding, HoldKind, WitnessHistory};
+use super::history::{
+    Cause, Disturbance, Hold, HoldEnding, HoldKind, LostWitness, WitnessHistory, WitnessKind,
+};
 use super::plan::{FIRST_WITNESS, Plan};
 use crate::os;
 use futures_util::future::try_join_all;
-use leasehold::{Client, Error, Guard, Inspection, Instant, Lock, Renewal};
+use leasehold::{
+    ClaimId, ClaimState, Client, Error, ErrorKind, Guard, Inspection, Instant, Lock, Released,
+    Renewal,
+};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -24,6 +32,9 @@ const REPLACE_INTERVAL: Duration = Duration::from_secs(8);
 const MEDIUM_TTL: Duration = Duration::from_secs(30);
 
 const FIRST_ACQUIRE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long an aborted run waits until its witnesses are removed.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The witnesses of a run.
 pub struct Witnesses {
@@ -53,6 +64,8 @@ impl Witnesses {
             slots.push(WitnessSlot {
                 client: client.clone(),
                 lock: lock.ttl(ttl).renew(Renewal::Off).local_queue(false),
+                ttl,
+                kind: kind_of(plan, index),
                 number,
                 schedule,
                 retry_delay: plan.delay_limit(),
@@ -86,10 +99,23 @@ impl Witnesses {
         }
     }
 
-    /// Returns the results. Drops the remaining witnesses, which the client then releases.
+    /// Returns the results. Drops the remaining witnesses, of which the client releases only those
+    /// that it holds.
     pub async fn into_history(mut self) -> WitnessHistory {
+        self.stop();
+        let _ = timeout(CLEANUP_TIMEOUT, self.wait()).await;
         self.tasks.shutdown().await;
         self.history.take()
+    }
+}
+
+/// The first two witnesses have short leases. With a fallback, no lock can outlive its client.
+fn kind_of(plan: &Plan, index: u32) -> WitnessKind {
+    match index {
+        _ if plan.store.fallback().is_some() => WitnessKind::Held,
+        2 => WitnessKind::Reservation,
+        3 => WitnessKind::Cooldown,
+        _ => WitnessKind::Held,
     }
 }
 
@@ -134,6 +160,8 @@ impl CheckSchedule {
 struct WitnessSlot {
     client: Client,
     lock: Lock,
+    ttl: Duration,
+    kind: WitnessKind,
     number: u64,
     schedule: CheckSchedule,
     retry_delay: Duration,
@@ -142,29 +170,55 @@ struct WitnessSlot {
 }
 
 struct Witness {
-    guard: Guard,
+    /// `None` for a reservation or a cooldown.
+    guard: Option<Guard>,
+    claim: ClaimId,
+    token: u64,
     requested: Instant,
     granted: Instant,
     deadline: Instant,
 }
 
-impl Witness {
-    fn new(guard: Guard, requested: Instant) -> Witness {
-        Witness {
+impl WitnessSlot {
+    async fn take_first(&self) -> Result<Witness, Error> {
+        let witness = self.take(FIRST_ACQUIRE_TIMEOUT).await?;
+        witness.ok_or_else(|| Error::unavailable("a free lock was not granted"))
+    }
+
+    /// Returns `None` if the lock stays busy for `limit`, which may be zero.
+    async fn take(&self, limit: Duration) -> Result<Option<Witness>, Error> {
+        let lock = match self.kind {
+            WitnessKind::Cooldown => self.lock.clone().min_hold(self.ttl),
+            _ => self.lock.clone(),
+        };
+        let requested = os::now();
+        let guard = if limit.is_zero() {
+            lock.try_acquire().await?
+        } else {
+            lock.acquire_timeout(limit).await?
+        };
+        let Some(guard) = guard else {
+            return Ok(None);
+        };
+
+        let mut witness = Witness {
+            guard: None,
+            claim: guard.claim(),
+            token: guard.token().as_u64(),
             requested,
             granted: os::now(),
             deadline: guard.deadline(),
-            guard,
+        };
+        match self.kind {
+            WitnessKind::Held => witness.guard = Some(guard),
+            WitnessKind::Reservation => witness.deadline = guard.detach().await?.deadline,
+            WitnessKind::Cooldown => {
+                if guard.release().await? != Released::Released {
+                    return Err(Error::unavailable("the release started no cooldown"));
+                }
+            }
         }
-    }
-}
-
-impl WitnessSlot {
-    async fn take_first(&self) -> Result<Witness, Error> {
-        let requested = os::now();
-        let guard = self.lock.acquire_timeout(FIRST_ACQUIRE_TIMEOUT).await?;
-        let guard = guard.ok_or_else(|| Error::unavailable("a free lock was not granted"))?;
-        Ok(Witness::new(guard, requested))
+        Ok(Some(witness))
     }
 
     async fn run(mut self, first: Witness) {
@@ -174,8 +228,11 @@ impl WitnessSlot {
             let _ = timeout(delay, self.is_stopped.wait_for(|is_stopped| *is_stopped)).await;
 
             self.check(&witness).await;
-            // If this fails, `clear` removes the claim.
-            let _ = witness.guard.release().await;
+            // If this fails, a later `clear` removes the claim.
+            let _ = match witness.guard {
+                Some(guard) => guard.release().await.map(drop),
+                None => self.clear().await,
+            };
             next = self.take_next().await;
         }
 
@@ -191,7 +248,10 @@ impl WitnessSlot {
         if is_kept {
             history.kept += 1;
         } else if now < witness.deadline {
-            history.lost.push(self.describe_loss(witness, now));
+            history.lost.push(LostWitness {
+                kind: self.kind,
+                hold: self.describe_loss(witness, now),
+            });
         } else if matches!(self.schedule, CheckSchedule::InTurn { .. }) {
             history.expired += 1;
         }
@@ -199,7 +259,7 @@ impl WitnessSlot {
 
     async fn is_kept(&self, witness: &Witness) -> Result<bool, Error> {
         let found = self.client.inspect(self.lock.resource().as_str()).await?;
-        let claim = Some(witness.guard.claim());
+        let claim = Some(witness.claim);
         if found.holders.iter().any(|holder| holder.claim == claim) {
             return Ok(true);
         }
@@ -224,7 +284,7 @@ impl WitnessSlot {
             kind: HoldKind::Mutex,
             permits: 1,
             capacity: 1,
-            token: witness.guard.token().as_u64(),
+            token: witness.token,
             may_be_handed_off: false,
             requested_ns: witness.requested.as_nanos(),
             from_ns: witness.granted.as_nanos(),
@@ -238,8 +298,8 @@ impl WitnessSlot {
     async fn take_next(&self) -> Option<Witness> {
         while !*self.is_stopped.borrow() {
             let requested = os::now();
-            match self.lock.try_acquire().await {
-                Ok(Some(guard)) => return Some(Witness::new(guard, requested)),
+            match self.take(Duration::ZERO).await {
+                Ok(Some(witness)) => return Some(witness),
                 Ok(None) => {
                     self.retry(|| self.clear()).await;
                     sleep(self.retry_delay).await;
@@ -250,7 +310,7 @@ impl WitnessSlot {
         None
     }
 
-    /// Frees the name of an earlier witness, whose release has failed or was undone by a failover.
+    /// Frees the name of a witness without a guard, or whose release has failed or was undone.
     async fn clear(&self) -> Result<(), Error> {
         let found = self.client.inspect(self.lock.resource().as_str()).await?;
         self.release_holders(&found).await
@@ -258,9 +318,20 @@ impl WitnessSlot {
 
     /// Releases by claim, because a force-release that arrives late would hit the next witness.
     async fn release_holders(&self, found: &Inspection) -> Result<(), Error> {
-        for claim in found.holders.iter().filter_map(|holder| holder.claim) {
+        for holder in &found.holders {
+            let Some(claim) = holder.claim else {
+                continue;
+            };
             let hold = self.client.hold_of(&found.resource, claim);
-            hold.release_abandoned(Duration::ZERO).await?;
+
+            if holder.state != ClaimState::Cooldown {
+                hold.release_abandoned(Duration::ZERO).await?;
+            } else if let Err(error) = hold.revoke_now().await
+                && error.kind() == ErrorKind::Unavailable
+            {
+                // Other errors last, as on a Redis without `PUBLISH`. The cooldown then runs out.
+                return Err(error);
+            }
         }
         Ok(())
     }
