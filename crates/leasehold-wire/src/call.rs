@@ -50,12 +50,6 @@ impl LockCall {
         self.with_wait_option("skippable")
     }
 
-    /// Says that the client of this [`claim`] call gets no notifications.
-    #[must_use]
-    pub fn polling(self) -> LockCall {
-        self.with_wait_option("polling")
-    }
-
     /// Lets the waiter of this [`claim`] call join only a queue of fewer than `limit` claims.
     #[must_use]
     pub fn with_queue_limit(self, limit: u32) -> LockCall {

@@ -577,13 +577,12 @@ fn queue_limit_holds_behind_a_waiter_that_does_not_listen() {
     };
 
     // One client cannot subscribe, and the other has subscribed through a proxy.
-    for as_new_client in [LockCall::polling, LockCall::skippable] {
+    for as_client in [std::convert::identity, LockCall::skippable] {
         let mut lock = Lock::held_by_first_claim();
 
         for serial in [2, 3] {
             let call = claim(lock.keys.clone(), claim_id(serial), LONG_TERMS, options);
-            lock.connection
-                .call(&as_new_client(call).with_queue_limit(1));
+            lock.connection.call(&as_client(call).with_queue_limit(1));
         }
 
         assert_eq!(lock.queue(), [2]);

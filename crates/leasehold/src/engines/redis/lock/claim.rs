@@ -227,11 +227,9 @@ impl Locks {
         } else {
             claim(keys, request.claim, request.terms, options)
         };
-        call = if self.notifications.are_delivered() {
-            call.skippable()
-        } else {
-            call.polling()
-        };
+        if self.notifications.are_delivered() {
+            call = call.skippable();
+        }
         if let Some(restriction) = request.restriction_at(self.runtime.now()) {
             let harmless_len = restriction.harmless_len(conn.round_trip(), self.runtime.now());
             call =
