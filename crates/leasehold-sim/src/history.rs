@@ -70,6 +70,8 @@ pub(crate) struct RecoveryRecord {
     pub(crate) name: (String, String),
     /// Until `Duration::MAX` while it is open.
     pub(crate) period: Range<Duration>,
+    /// When a client last restored holds in it.
+    pub(crate) restored_at: Option<Duration>,
 }
 
 /// The progress and result of a job.

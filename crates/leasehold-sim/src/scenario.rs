@@ -46,6 +46,10 @@ pub struct Scenario {
     pub has_recovery: bool,
     /// True if Redis evicts each lock before every command that names it.
     pub evicts_locks: bool,
+    /// False if Redis rejects `SUBSCRIBE`, as some proxies do.
+    pub has_pub_sub: bool,
+    /// What returns after [`FaultKind::RestartEmpty`](crate::FaultKind::RestartEmpty).
+    pub comeback: Comeback,
     /// The clients' hosts.
     pub hosts: Vec<Host>,
     /// The jobs, each of which runs in its own task.
@@ -62,6 +66,18 @@ pub struct Scenario {
     pub interventions: Vec<Intervention>,
     /// A deliberate bug in every client.
     pub control: Option<Control>,
+}
+
+/// The Redis server that returns after a loss of data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Comeback {
+    /// A new process without data.
+    #[default]
+    Empty,
+    /// A replacement that has been up for an hour, without a client.
+    Replacement,
+    /// A new process with the data of this time.
+    Snapshot(Duration),
 }
 
 /// A store becomes slower or faster for a reason other than its load.
@@ -275,6 +291,8 @@ impl Scenario {
             has_auto_replicas: false,
             has_recovery: true,
             evicts_locks: false,
+            has_pub_sub: true,
+            comeback: Comeback::Empty,
             aimed_faults: Vec::new(),
             batch_interruption: None,
             interventions,

@@ -10,7 +10,8 @@ use crate::fault::{Fault, FaultKind};
 use crate::random::Random;
 use crate::redis;
 use crate::scenario::{
-    Host, Job, JobEnd, LOCK_NAMES, LockKind, LockOptions, OperatorAction, Scenario, StoreKind,
+    Comeback, Host, Job, JobEnd, LOCK_NAMES, LockKind, LockOptions, OperatorAction, Scenario,
+    StoreKind,
 };
 use std::time::Duration;
 
@@ -72,13 +73,16 @@ fn move_to_redis(random: &mut Random, scenario: &mut Scenario, store: StoreKind)
     let is_durable = store.has_replicas() && random.percent(40);
     scenario.has_auto_replicas = scenario.seed.is_multiple_of(3);
     scenario.has_recovery = !scenario.seed.is_multiple_of(7);
+    if scenario.seed.is_multiple_of(2) {
+        scenario.comeback = Comeback::Replacement;
+    }
     for job in &mut scenario.jobs {
         job.options.is_durable = is_durable;
         if store == StoreKind::Redlock && !job.kind.is_mutex() {
             job.kind = LockKind::Mutex;
         }
     }
-    let kinds = server_faults(random, store);
+    let kinds = server_faults(random, store, is_durable);
     for _ in 0..random.pick(&[0, 1, 1, 1, 2, 3]) {
         let kind = random.pick(kinds);
         let fault = fault_during_job(random, scenario, kind);
@@ -102,7 +106,7 @@ fn move_to_redis(random: &mut Random, scenario: &mut Scenario, store: StoreKind)
     }
 }
 
-fn server_faults(random: &mut Random, store: StoreKind) -> &'static [FaultKind] {
+fn server_faults(random: &mut Random, store: StoreKind, is_durable: bool) -> &'static [FaultKind] {
     use FaultKind::{Flush, ForgetScripts, MigrateSlot, PrimaryKilled, PrimaryVanishes};
     use FaultKind::{ReplicationLag, Restart, RestartEmpty, SplitBrain, Unreachable};
     match store {
@@ -114,6 +118,8 @@ fn server_faults(random: &mut Random, store: StoreKind) -> &'static [FaultKind] 
             ForgetScripts,
             Restart,
         ],
+        // Replicas do not protect a durable lock from a flush.
+        StoreKind::Cluster if !is_durable && random.percent(20) => &[Flush, Flush, ForgetScripts],
         StoreKind::Sentinel | StoreKind::Cluster => &[
             PrimaryKilled,
             PrimaryVanishes,

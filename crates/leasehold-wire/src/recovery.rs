@@ -7,11 +7,11 @@
 //!
 //! The recovery closes when all have answered, or after 2 s. After a restart or a failover, holders
 //! must first reconnect, so it lasts 2 s in any case, and 4 s once a reconnecting client has proof
-//! of a loss. A server under a minute old counts as restarted, and a former replica as just promoted,
-//! unless it shows a flush.
+//! of a loss. The same goes for a recovery without a roll call. Unless it shows a flush, a server
+//! counts as restarted if it is under a minute old, is a former replica, or has had no client yet.
 //!
-//! A counter that is ahead of the clock opens no recovery. A client without recoveries would raise
-//! the lowered counter only to the clock, and get a smaller token than its last one.
+//! Before each batch of holds, a client [`extend`]s the recovery to 2 s from then, and at most to
+//! 30 s in all.
 //!
 //! # The state
 //!
@@ -21,6 +21,7 @@
 //! |---|---|
 //! | `id` | The recovery's ID, which a further restart or failover replaces |
 //! | `opened`, `pause` | When it was opened, and how long it lasts at least, in µs |
+//! | `extension` | The part of `pause` that restores have added |
 //! | `found` | The counter before it was lowered. The store has known every token up to this one |
 //! | `high` | The smallest value that the counter may have afterwards |
 //! | `unanswered` | How many listeners have yet to answer |
@@ -32,12 +33,13 @@
 //!
 //! A slot's counter is normally missing at first, so it proves nothing. Each node instead has a
 //! counter that issues no tokens, and a hash, both in one of its slots. Clients then pause by
-//! themselves, and raise no slot's counter meanwhile, so that it can stand in for `found`.
+//! themselves, and raise no slot's counter meanwhile, so that it can stand in for `found`. A
+//! slot's counter that is low is only raised while the node's is not: see [`raise_slot`].
 
-use crate::call::{Call, LockCall, ceil_millis};
+use crate::call::{Call, LockCall, ceil_millis, raise_unless_low};
 use crate::keys::{RecoveryKeys, Space};
 use crate::reply::{Malformed, Reply, malformed};
-use crate::scripts::{RECOVERY_CLOSE, RECOVERY_OPEN, RESTORE};
+use crate::scripts::{RECOVERY_CLOSE, RECOVERY_EXTEND, RECOVERY_OPEN, RESTORE};
 use leasehold_core::{ClaimId, PermitRequest, ResourceName};
 use std::time::Duration;
 
@@ -66,6 +68,22 @@ pub fn open(keys: &RecoveryKeys, evidence: Evidence, known_run: &str) -> Call {
             known_run.to_owned(),
         ],
     }
+}
+
+/// Like [`open`], for a client that no roll call can reach. Other clients are then likely to miss
+/// it too.
+pub fn open_without_roll_call(keys: &RecoveryKeys, evidence: Evidence, known_run: &str) -> Call {
+    let mut call = open(keys, evidence, known_run);
+    call.args.push("deaf".to_owned());
+    call
+}
+
+/// Raises the counter of a Cluster's slot. A low one stays low unless the counter of its `node`
+/// shows that the slot is new, and was not flushed.
+pub fn raise_slot(counter: &str, node: &RecoveryKeys) -> Call {
+    let mut call = raise_unless_low(counter, 0);
+    call.args.push(node.counter.clone());
+    call
 }
 
 /// The reply to [`open`].
@@ -108,6 +126,15 @@ impl Status {
     }
 }
 
+/// Reads the reply to `GET` for a counter. A missing one is zero.
+pub fn read_counter(reply: Reply) -> Option<u64> {
+    match reply {
+        Reply::Nil => Some(0),
+        Reply::Bytes(text) => str::from_utf8(&text).ok()?.parse().ok(),
+        _ => None,
+    }
+}
+
 /// Returns the ID of the recovery that a message announces, if it is a roll call.
 pub fn roll_call(message: &[u8]) -> Option<u64> {
     let id = message.strip_prefix(b"roll ")?;
@@ -129,6 +156,15 @@ pub fn close(keys: &RecoveryKeys, evidence: Evidence, id: u64, answering: Option
     }
 }
 
+/// Keeps the recovery `id` open for another batch of holds. The reply is 1 if it is still open.
+pub fn extend(keys: &RecoveryKeys, id: u64) -> Call {
+    Call {
+        script: &RECOVERY_EXTEND,
+        keys: vec![keys.counter.clone(), keys.state.clone()],
+        args: vec![id.to_string()],
+    }
+}
+
 /// A hold or a cooldown that a client writes back.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restore {
@@ -140,6 +176,9 @@ pub struct Restore {
     pub kind: RestoreKind,
     /// The token of its grant; zero for a cooldown.
     pub token: u64,
+    /// A value that the counter had reached before a renewal of it succeeded, or zero. No token up
+    /// to this one belongs to a later holder.
+    pub intact_at: u64,
     /// How long it has left, including its lock delay.
     pub left: Duration,
     /// Its lock delay.
@@ -174,7 +213,12 @@ pub fn restore(space: &Space, keys: &RecoveryKeys, id: Option<u64>, holds: &[Res
     };
 
     for hold in holds {
-        let Restore { claim, token, .. } = hold;
+        let Restore {
+            claim,
+            token,
+            intact_at,
+            ..
+        } = hold;
         let state = match hold.kind {
             RestoreKind::Live => 'l',
             RestoreKind::Detached => 'd',
@@ -188,7 +232,7 @@ pub fn restore(space: &Space, keys: &RecoveryKeys, id: Option<u64>, holds: &[Res
 
         call.keys.push(space.lock(&hold.resource));
         call.args.push(format!(
-            "{state} {claim} {token} {left_ms} {delay_ms} {permits} {capacity}"
+            "{state} {claim} {token} {left_ms} {delay_ms} {permits} {capacity} {intact_at}"
         ));
     }
     LockCall(call)

@@ -39,10 +39,6 @@
 //! request. A grant skips that waiter while its channel has no receiver. Redlock's gate and
 //! claims for permits are never marked.
 //!
-//! Any other mutex waiter has a leading zero in `<margin_us>`. Either mark says that the client backs
-//! off from an overloaded lock. Behind an entry without one, the scripts of other clients on the
-//! store may ignore their queue limit.
-//!
 //! `PUBSUB NUMSUB` counts the receivers. If it is denied or finds none, an empty message decides,
 //! which also reaches subscribers to a pattern. From Redis 7 on, the script checks its permission
 //! first, so that heartbeats do not fill the `ACL LOG`. Locks work without it, so `doctor` does not
@@ -133,6 +129,7 @@ pub(crate) static RENEW_BATCH: Script = script!("renew_batch");
 pub(crate) static RAISE: Script = script!("raise", after "counter");
 pub(crate) static RECOVERY_OPEN: Script = script!("recovery_open", after "counter", "recovery");
 pub(crate) static RECOVERY_CLOSE: Script = script!("recovery_close", after "counter", "recovery");
+pub(crate) static RECOVERY_EXTEND: Script = script!("recovery_extend", after "counter", "recovery");
 pub(crate) static RESTORE: Script = lock_script!("restore", after "value", "counter", "recovery");
 pub(crate) static INSPECT: Script = script!("inspect");
 pub(crate) static REGISTRY: Script = script!("registry");
@@ -153,7 +150,8 @@ pub(crate) static PROBE_PUBLISH: Script = script!("probe_publish");
 
 /// Returns the scripts that each connection loads. The others are needed only in a recovery.
 pub fn preloaded_scripts() -> impl Iterator<Item = &'static Script> {
-    scripts().filter(|script| ![RESTORE.name, RECOVERY_CLOSE.name].contains(&script.name))
+    let others = [RESTORE.name, RECOVERY_EXTEND.name, RECOVERY_CLOSE.name];
+    scripts().filter(move |script| !others.contains(&script.name))
 }
 
 /// Returns all scripts.
@@ -179,6 +177,7 @@ pub fn scripts() -> impl Iterator<Item = &'static Script> {
         &RENEW_BATCH,
         &RECORD_EDIT,
         &RECOVERY_OPEN,
+        &RECOVERY_EXTEND,
         &RECOVERY_CLOSE,
         &RESTORE,
     ]

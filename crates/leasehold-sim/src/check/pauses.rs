@@ -66,7 +66,11 @@ impl Checker<'_> {
                 self.slack()
             };
 
-            let end = recovery.period.end.min(opened_at + limit);
+            // Each restore extends the pause.
+            let extended_to = recovery.restored_at.map(|at| at + SHORT_PAUSE);
+            let latest_end = (opened_at + limit).max(extended_to.unwrap_or_default());
+
+            let end = recovery.period.end.min(latest_end);
             opened_at.saturating_sub(self.slack())..end + SECOND / 10 + self.slack()
         })
     }

@@ -27,9 +27,14 @@ impl Deployment {
         match (&parts[..], self.session(session).server) {
             (["CLIENT", "SETNAME", _] | ["SELECT", "0"] | ["ASKING"], _) => ok(),
             (["PING"], _) => Resp::Status("PONG".to_owned()),
+            (["SUBSCRIBE", _], Some(_)) if !self.has_pub_sub => error("ERR unsupported command"),
             (["SUBSCRIBE", channel], _) => {
                 self.session(session).channels.insert((*channel).to_owned());
                 Resp::Push(vec![bulk("subscribe"), bulk(channel), Resp::Int(1)])
+            }
+            (["UNSUBSCRIBE", channel], _) => {
+                self.session(session).channels.remove(*channel);
+                Resp::Push(vec![bulk("unsubscribe"), bulk(channel), Resp::Int(1)])
             }
             (["HELLO", "3"], None) => Resp::List(vec![bulk("mode"), bulk("sentinel")]),
             (["SENTINEL", "GET-MASTER-ADDR-BY-NAME", _], None) => {
@@ -52,6 +57,7 @@ impl Deployment {
                     is_asking,
                     written_keys: Vec::new(),
                 };
+                self.save_snapshot_if_due(id);
                 self.evict_locks(&mut call, args);
                 let reply = self.execute_data(&mut call, args);
                 if let Some(offset) = self.replicate(id, call.written_keys) {
@@ -107,6 +113,7 @@ impl Deployment {
         } else {
             "maxmemory:0\r\nmaxmemory_policy:noeviction"
         };
+        let persists = server.persists.unwrap_or(u32::MAX);
         Some(match (args, &self.slots) {
             (["HELLO", "3"], slots) => {
                 let mode = if slots.is_some() {
@@ -124,7 +131,8 @@ impl Deployment {
             (["INFO", ..], _) => bulk(format_args!(
                 "redis_version:{version}\r\nrun_id:{:02x}{:02x}{:04x}{}\r\n{memory}\r\n\
                  connected_slaves:{}\r\n{}\
-                 uptime_in_seconds:{}\r\ncmdstat_flushdb:calls={}\r\nsecond_repl_offset:{}\r\n",
+                 uptime_in_seconds:{}\r\ncmdstat_flushdb:calls={}\r\nsecond_repl_offset:{}\r\n\
+                 cmdstat_persist:calls={persists}\r\ncmdstat_time:calls={persists}\r\n",
                 id.shard,
                 id.index,
                 server.restarts,
@@ -212,6 +220,9 @@ impl Deployment {
         self.check_vote(call.server, args);
 
         let server = self.server_mut(call.server);
+        if let Some(persists) = server.persists.as_mut().filter(|_| args[0] == "PERSIST") {
+            *persists += 1;
+        }
         if is_write(&args[0]) {
             if !server.accepts_writes {
                 return error("READONLY You can't write against a read only replica.");

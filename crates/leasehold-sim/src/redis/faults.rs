@@ -11,7 +11,7 @@ use super::{Deployment, ServerId, lock_key, with};
 use crate::executor::{now, sleep, sleep_until, with_random};
 use crate::fault::{Fault, FaultKind};
 use crate::history;
-use crate::scenario::LOCK_NAMES;
+use crate::scenario::{Comeback, LOCK_NAMES};
 use std::time::Duration;
 
 /// How long after a failover the failed primary returns as a replica.
@@ -71,7 +71,17 @@ async fn restart(id: ServerId, fault: Fault) {
         if fault.kind == FaultKind::RestartEmpty {
             redis.flush_keys(id, fault);
         }
-        redis.server_mut(id).start();
+
+        let is_replaced =
+            fault.kind == FaultKind::RestartEmpty && redis.comeback == Comeback::Replacement;
+        let server = redis.server_mut(id);
+        server.start();
+        if is_replaced {
+            server.started_at = None;
+        }
+        if let Some(keys) = server.snapshot.clone() {
+            server.keys = keys;
+        }
     });
 }
 
@@ -215,11 +225,21 @@ impl Deployment {
     /// Deletes a server's keys. That counts as a data loss only once all servers were flushed,
     /// since Redlock tolerates the loss of the others.
     fn flush_keys(&mut self, id: ServerId, cause: Fault) {
-        self.server_mut(id).keys = Keyspace::default();
+        let Keyspace(removed) = std::mem::take(&mut self.server_mut(id).keys);
+        self.replicate(id, removed.into_keys().collect());
         self.server_mut(id).start_quarantine();
         self.flushed_shards.insert(id.shard, now());
-        if self.flushed_shards.len() == self.shards.len() {
+        // Only Redlock has each lock on several servers.
+        if self.slots.is_some() || self.flushed_shards.len() == self.shards.len() {
             history::record_data_loss(cause, now()..now());
+        }
+    }
+
+    /// Called before each command, which is as good as at the snapshot's own time.
+    pub(super) fn save_snapshot_if_due(&mut self, id: ServerId) {
+        if matches!(self.comeback, Comeback::Snapshot(at) if at <= now()) {
+            let server = self.server_mut(id);
+            server.snapshot.get_or_insert_with(|| server.keys.clone());
         }
     }
 

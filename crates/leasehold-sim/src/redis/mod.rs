@@ -24,7 +24,7 @@ pub(crate) use interruption::disarm;
 
 use crate::controls::Control;
 use crate::executor::{START_TIME, now};
-use crate::scenario::{Scenario, StoreKind};
+use crate::scenario::{Comeback, Scenario, StoreKind};
 use crate::stores::{MAX_TTL, lease_in_record};
 use cluster::{SHARDS, Slots, slot_of};
 use connection::Session;
@@ -72,6 +72,8 @@ struct Deployment {
     has_delex: bool,
     /// See [`Scenario::evicts_locks`].
     evicts_locks: bool,
+    has_pub_sub: bool,
+    comeback: Comeback,
     run_id_suffix: String,
     /// See [`Scenario::batch_interruption`]. `None` once it has happened.
     batch_interruption: Option<Duration>,
@@ -102,6 +104,8 @@ pub(crate) fn start(scenario: &Scenario) {
         slots: (scenario.store == StoreKind::Cluster).then(Slots::default),
         has_delex: scenario.seed % 2 == 1,
         evicts_locks: scenario.evicts_locks,
+        has_pub_sub: scenario.has_pub_sub,
+        comeback: scenario.comeback,
         run_id_suffix: scenario.run_id_suffix.clone(),
         batch_interruption: scenario.batch_interruption,
         control: scenario.control,

@@ -25,7 +25,7 @@ impl Deployment {
         if locks.is_empty() {
             self.record_period(server, state);
         } else if let Resp::List(statuses) = reply {
-            record_restored(&args[args.len() - locks.len()..], statuses);
+            record_restored(server, &args[args.len() - locks.len()..], statuses);
         }
     }
 
@@ -48,7 +48,11 @@ impl Deployment {
 
             if let Some(name) = open.filter(|_| !is_known) {
                 let period = now()..Duration::MAX;
-                history.recoveries.push(RecoveryRecord { name, period });
+                history.recoveries.push(RecoveryRecord {
+                    name,
+                    period,
+                    restored_at: None,
+                });
             }
         });
     }
@@ -68,7 +72,14 @@ fn without_copies(args: &[String]) -> (&[String], &[String]) {
 }
 
 /// Each of `holds` has a state, a claim and further fields.
-fn record_restored(holds: &[String], statuses: &[Resp]) {
+fn record_restored(server: ServerId, holds: &[String], statuses: &[Resp]) {
+    history::with(|history| {
+        let mut recoveries = history.recoveries.iter_mut();
+        if let Some(latest) = recoveries.rfind(|recovery| recovery.name.0 == server.host()) {
+            latest.restored_at = Some(now());
+        }
+    });
+
     for (hold, status) in holds.iter().zip(statuses) {
         let claim = hold
             .split(' ')

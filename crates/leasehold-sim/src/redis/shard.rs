@@ -29,6 +29,10 @@ pub(super) struct Server {
     pub(super) started_at: Option<Duration>,
     /// How often it was flushed since then.
     pub(super) flushes: u32,
+    /// How often scripts have called `PERSIST` since then. `None` if it has had many clients.
+    pub(super) persists: Option<u32>,
+    /// The data that a restart brings back. See [`Comeback::Snapshot`](crate::Comeback::Snapshot).
+    pub(super) snapshot: Option<Keyspace>,
     /// True once it has voted in Redlock.
     pub(super) has_voted: bool,
     /// Until this time, a Redlock server must not vote: it may have forgotten a vote that still
@@ -61,6 +65,7 @@ impl Server {
         self.state = ServerState::Running;
         self.started_at = Some(now());
         self.flushes = 0;
+        self.persists = Some(0);
     }
 
     pub(super) fn is_replica(&self) -> bool {

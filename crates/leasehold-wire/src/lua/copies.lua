@@ -57,8 +57,12 @@ local function with_copies(run)
   if not state and counter and has_evicted() then
     -- When memory is full, Redis rejects only a script's first write, and never this one.
     call('HDEL', recovery, 'id')
-    local is_ahead = (tonumber(call('GET', counter) or '0') or 0) > time[1] * 1000000 + time[2]
-    if not is_ahead then call('DEL', counter) end
+    -- The counter may be ahead of the clock, and that recovery must return to it.
+    local value = tonumber(call('GET', counter) or '0') or 0
+    if value > (tonumber(call('HGET', recovery, 'high') or '0') or 0) then
+      call('HSET', recovery, 'high', format('%.0f', value))
+    end
+    call('DEL', counter)
     save_state()
   end
 

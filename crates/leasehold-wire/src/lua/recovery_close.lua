@@ -19,8 +19,9 @@ end
 -- A backward step of the clock must not lengthen the pause by that much.
 if now_us < get('opened') then set('opened', now_us) end
 
-local pause_us = math.max(get('pause'), get('unanswered') > 0 and PAUSE_US or 0)
-if now_us < get('opened') + pause_us then return 1 end
+-- If the roll call reaches all holders, each answer also ends that holder's extension.
+local is_answered = get('unanswered') <= 0 and get('pause') == get('extension')
+if not is_answered and now_us < get('opened') + math.max(get('pause'), PAUSE_US) then return 1 end
 
 close()
 return 0

@@ -1,7 +1,8 @@
 -- recovery_open.lua: raises the token counter, or opens a recovery if data may have been lost.
 -- KEYS    1 token counter, 2 recovery
 -- ARGV    1 largest token that the client has seen, 2 its floor, 3 roll call channel,
---         4 the run that it has seen since it connected, or ''
+--         4 the run that it has seen since it connected, or '',
+--         5 "deaf" if no roll call can reach it (optional)
 -- returns {counter, 0, run}, or {0, ID of the open recovery, run}
 -- O(1).
 local UNKNOWN_RUN = '?'
@@ -29,35 +30,51 @@ local is_new_run = run ~= UNKNOWN_RUN and run ~= known_run and run ~= stored_run
 local has_moved = is_new_run and stored_run and get('run ' .. run) == 0
 local has_shrunk = id == 0 and counter < math.max(seen, MIN_COUNTER)
 
--- True for a young server or a former replica, unless a flush explains the loss.
+-- True unless a flush explains the loss, or the server has long served other prefixes.
 local function may_be_replaced()
   if run == known_run then return false end
   local uptime_s = tonumber(string.match(info, 'uptime_in_seconds:(%d+)') or '0')
   if uptime_s * 1e6 < PAUSE_US then return true end
 
-  if string.find(try('INFO', 'commandstats') or '', 'cmdstat_flush%a+:calls=[1-9]') then return false end
-  return uptime_s < MAX_YOUNG_S or string.find(try('INFO', 'replication') or '', 'second_repl_offset:%d')
+  local statistics = try('INFO', 'commandstats') or ''
+  local function calls(command)
+    return tonumber(string.match(statistics, 'cmdstat_' .. command .. ':calls=(%d+)') or '0')
+  end
+  if calls('flushdb') + calls('flushall') > 0 then return false end
+
+  -- Each client's first script calls these two commands, as this one has just done.
+  local had_client = calls('persist') > 1 and calls('time') > 1
+  local was_replica = string.find(try('INFO', 'replication') or '', 'second_repl_offset:%d')
+  return uptime_s < MAX_YOUNG_S or was_replica or not had_client
 end
 
-if (has_moved or has_shrunk) and counter <= now_us then
+if has_moved or has_shrunk then
   if id == 0 and counter >= MIN_COUNTER then set('found', counter) end
   id = math.max(now_us, id + 1)
   set('id', id)
   set('opened', now_us)
-  set('high', math.max(get('high'), now_us))
-  set('pause', (has_moved or may_be_replaced()) and PAUSE_US or 0)
+  set('high', math.max(get('high'), counter, now_us))
   set('run ' .. run, 1)
   call('SET', COUNTER, '1')
 
   -- PUBLISH also counts subscribers to a pattern, which never answer.
-  local receivers = try('PUBLISH', channel, 'roll ' .. text(id)) or 0
-  local listeners = receivers > 0 and try('PUBSUB', 'NUMSUB', channel)
-  set('unanswered', listeners and listeners[2] or receivers)
+  local receivers = try('PUBLISH', channel, 'roll ' .. text(id))
+  local listeners = receivers and receivers > 0 and try('PUBSUB', 'NUMSUB', channel)
+  set('unanswered', listeners and listeners[2] or receivers or 0)
+
+  -- Holders that get no roll call need time to notice the recovery by their pings.
+  local has_roll_call = receivers and ARGV[5] ~= 'deaf'
+  set('pause', (has_moved or not has_roll_call or may_be_replaced()) and PAUSE_US or 0)
+  set('extension', 0)
 end
 if run ~= UNKNOWN_RUN and (is_new_run or not stored_run) then call('HSET', STATE, 'run', run) end
 
 if id > 0 then
-  if known_run == '' and seen > get('found') then set('pause', LONG_PAUSE_US) end
+  if known_run == '' and seen > get('found') then
+    local pause_us = math.max(get('pause'), LONG_PAUSE_US)
+    set('pause', pause_us)
+    set('extension', pause_us - LONG_PAUSE_US)
+  end
   return { 0, id, run }
 end
 

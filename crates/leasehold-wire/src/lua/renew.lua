@@ -1,7 +1,8 @@
 -- renew.lua: extends a lease to the full TTL from now. It never grants or shortens one.
 -- KEYS    1 lock; except on a Cluster also 2 queue, 3 token counter
 -- ARGV    1 claim, 2 ttl_ms, 3 delay_ms, 4 queue, 5 token counter, 6 number of tokens to reserve
--- returns {LOST}, {LOST_AND_FREE}, or {RENEWED or RENEWED_WITH_WAITERS, last token, count}
+-- returns {LOST}, {LOST_AND_FREE}, or {RENEWED or RENEWED_WITH_WAITERS, last token, count}.
+--         With a count of 0, that token is the counter on a Cluster, and otherwise 0
 -- O(1).
 -- Runs after value.lua. The formats are explained in scripts.rs.
 local LOST = 0
@@ -41,8 +42,10 @@ call('PEXPIRE', LOCK, string.format('%.0f', lease_ms + new_delay_ms))
 if new_delay_ms > old_delay_ms then call('SET', LOCK, claim .. '+' .. delay_ms, 'KEEPTTL') end
 
 local status = redis.pcall('EXISTS', QUEUE) == 0 and RENEWED or RENEWED_WITH_WAITERS
-local counter = wanted_tokens ~= 0 and redis.pcall('GET', COUNTER)
+local is_cluster = #KEYS == 1
+local counter = (wanted_tokens ~= 0 or is_cluster) and redis.pcall('GET', COUNTER)
 if type(counter) ~= 'string' then return { status, 0, 0 } end
+if wanted_tokens == 0 then return { status, tonumber(counter) or 0, 0 } end
 
 -- Beyond the first token, the counter must stay behind the clock, to which new connections raise it.
 local time = call('TIME')

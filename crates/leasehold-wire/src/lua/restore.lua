@@ -1,8 +1,9 @@
 -- restore.lua: writes a client's holds, and the cooldowns that it has seen, back during a recovery.
 -- KEYS    1 token counter, 2 recovery; then a lock for each hold
 -- ARGV    1 ID of the recovery, or '' on a Cluster, 2 prefix of each client's channel name; then for
---         each hold: "state claim token left_ms delay_ms permits capacity", where the state is that
---         of a line in a record, and the capacity is 0 for a mutex's own value
+--         each hold: "state claim token left_ms delay_ms permits capacity intact", where the state
+--         is that of a line in a record, the capacity is 0 for a mutex's own value, and the claim
+--         still had its lock when the counter was at `intact`
 -- returns KEPT, LOST or BLOCKED for each hold; nothing if this recovery is not open
 -- O(holds), and O(record) for each hold in a record.
 -- Runs after value.lua and recovery.lua. The formats are explained in scripts.rs.
@@ -12,7 +13,7 @@ local BLOCKED = 3 -- Lost, and the key has a claim that may yet be withdrawn.
 
 local FIRST_HOLD = 3
 local CLUSTER_STATE_MS = 60000
-local HOLD_FIELDS = '^(%a) (%x+) (%d+) (%d+) (%d+) (%d+) (%d+)$'
+local HOLD_FIELDS = '^(%a) (%x+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+)$'
 local RECORD_PATTERN = '^=(%d+) (%d+) (%d+)\n1 (%d+)[^\n]*\n(.*)$'
 local HOLD_LINE = '^h (%x+) (%d+) (%+?)(%d+) %S+ %S+ %S+ (%a)'
 local format, match = string.format, string.match
@@ -99,7 +100,7 @@ local function restore_line(lock, hold, old, is_latest)
 
   local lines, permits, state = other_lines(old, hold.claim)
   if state == 'c' then return LOST end
-  state = state or hold.token > found and hold.state or 'r'
+  state = state or hold.is_newer and hold.state or 'r'
   -- With another capacity in use, the hold has all permits until its next renewal.
   permits = permits or old.capacity == hold.capacity and hold.permits or old.capacity
 
@@ -121,7 +122,7 @@ local function restore(lock, hold)
   if not old then return LOST end
 
   local winner = get('lock ' .. lock)
-  local is_latest = hold.token > found and hold.token >= winner
+  local is_latest = hold.is_newer and hold.token >= winner
   local write = hold.state == 'c' and restore_cooldown
     or hold.capacity == '0' and restore_mutex
     or restore_line
@@ -134,10 +135,12 @@ end
 
 local statuses = {}
 for i = FIRST_HOLD, #KEYS do
-  local hold = {}
-  hold.state, hold.claim, hold.token, hold.left_ms, hold.delay_ms, hold.permits, hold.capacity =
+  local hold, intact = {}, nil
+  hold.state, hold.claim, hold.token, hold.left_ms, hold.delay_ms, hold.permits, hold.capacity, intact =
     match(ARGV[i], HOLD_FIELDS)
   hold.token = tonumber(hold.token)
+  -- If the hold is newer than the store's data, that cannot include a later holder.
+  hold.is_newer = hold.token > found or found <= tonumber(intact)
   table.insert(statuses, restore(KEYS[i], hold))
 end
 

@@ -9,7 +9,7 @@ use leasehold_wire::Reply;
 const ID: &str = "redis.recovery";
 
 pub(super) async fn check(server: &Server) -> Result<Finding, Error> {
-    if server.target.recovery.is_none() {
+    if !server.target.has_recovery {
         return Ok(turned_off());
     }
 

@@ -91,7 +91,7 @@ fn check_hidden_policy(server: &Server) -> Option<Finding> {
         return None;
     }
 
-    let means = if !server.target.can_keep_copies() {
+    let means = if !server.target.may_keep_copies {
         "if the server evicts keys, two may hold the lock after an eviction"
     } else if server.target.in_cluster {
         "each lock needs a script and a copy, from which it is restored after an eviction. An allkeys policy can evict both, and two may then hold the lock"

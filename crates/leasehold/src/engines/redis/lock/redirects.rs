@@ -9,7 +9,8 @@ use crate::engines::redis::transport::node::IO_TIMEOUT;
 use crate::engines::redis::transport::script::{eval_cmd, single_reply};
 use crate::engines::redis::transport::servers::Servers;
 use leasehold_core::{Instant, ResourceName};
-use leasehold_wire::{counter, raise};
+use leasehold_wire::counter;
+use leasehold_wire::recovery::MIN_COUNTER;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -85,12 +86,14 @@ impl Locks {
         }
 
         // Send the source, since the server may not have the script cached.
-        let raise = eval_cmd(&raise(&self.space.keys(resource).counter), true);
+        let raise = eval_cmd(&self.raise_slot_call(resource), true);
         let locks = Arc::clone(self);
         let resource = resource.clone();
         let sent_on = Arc::clone(conn);
         let on_reply = Box::new(
             move |values| match single_reply(values, "raise").map(counter) {
+                // The node may have been flushed, which the claim's low token makes it check.
+                Ok(Ok(..MIN_COUNTER)) => {}
                 Ok(Ok(counter)) => {
                     locks
                         .counter_bounds(&resource)

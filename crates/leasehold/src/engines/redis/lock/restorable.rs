@@ -68,8 +68,8 @@ pub(super) struct RestorableClaim {
     pub(super) cooldown: Option<(ClaimId, Instant)>,
     /// True if the store may have a grant that this client has discarded.
     pub(super) has_discarded_grant: bool,
-    /// True once a restore of it was sent.
-    pub(super) was_sent_back: bool,
+    /// The last recovery to which a restore of it was sent.
+    pub(super) sent_in: Option<u64>,
     /// The recovery that needs nothing more from it.
     pub(super) restored_in: Option<u64>,
     /// Dropping this ends the wait of its claim request for a recovery.
@@ -81,6 +81,8 @@ pub(super) struct Hold {
     token: Token,
     /// When its key expires. It counts from a reply, so it is after the holder's deadline.
     ends_at: Instant,
+    /// See [`Restore::intact_at`].
+    intact_at: u64,
     /// A lost hold still keeps others out, until its work has stopped.
     pub(super) is_lost: bool,
 }
@@ -91,6 +93,8 @@ pub(super) struct Pending {
     pub(super) is_outdated: bool,
     /// True if the gate has sent it for a second time.
     pub(super) is_repeated: bool,
+    /// For a renewal, a value that the counter had reached when it was sent.
+    pub(super) counter: u64,
 }
 
 impl RestorableClaims {
@@ -132,7 +136,7 @@ impl RestorableClaim {
             adopted: None,
             cooldown: None,
             has_discarded_grant: false,
-            was_sent_back: false,
+            sent_in: None,
             restored_in: None,
             delay: None,
         }
@@ -160,9 +164,9 @@ impl RestorableClaim {
         }
     }
 
-    pub(super) fn on_send(&mut self, request: &mut Request, is_repeated: bool) {
+    pub(super) fn on_send(&mut self, request: &mut Request, is_repeated: bool, counter: u64) {
         // The driver's connection has the restore, which a release must not overtake.
-        request.awaited &= !self.was_sent_back;
+        request.awaited &= self.sent_in.is_none();
 
         if matches!(request.operation, Operation::Claim(_)) {
             let previous = ReqNo(request.number.0.saturating_sub(1));
@@ -173,6 +177,7 @@ impl RestorableClaim {
             request: request.clone(),
             is_outdated: false,
             is_repeated,
+            counter,
         });
     }
 
@@ -202,15 +207,18 @@ impl RestorableClaim {
         let hold = self.hold.get_or_insert(Hold {
             token,
             ends_at: now,
+            intact_at: 0,
             is_lost: false,
         });
         hold.token = hold.token.max(token);
-        self.on_renewal(now);
+        self.on_renewal(now, 0);
     }
 
-    pub(super) fn on_renewal(&mut self, now: Instant) {
+    /// `counter` is that of the renewal's [`Pending`].
+    pub(super) fn on_renewal(&mut self, now: Instant, counter: u64) {
         if let Some(hold) = &mut self.hold {
             hold.ends_at = now + self.ttl + self.lock_delay;
+            hold.intact_at = hold.intact_at.max(counter);
         }
     }
 
@@ -242,6 +250,7 @@ impl RestorableClaim {
                 claim: owner,
                 kind: RestoreKind::Cooldown,
                 token: 0,
+                intact_at: 0,
                 left: ends_at.since(now),
                 lock_delay: Duration::ZERO,
                 permits: None,
@@ -270,6 +279,7 @@ impl RestorableClaim {
             claim: id,
             kind,
             token: hold.token.counter(),
+            intact_at: hold.intact_at,
             left,
             lock_delay: self.lock_delay,
             permits: in_record.then_some(self.permits),

@@ -17,6 +17,7 @@ use crate::engines::redis::transport::script::{eval_cmd, single_reply};
 use crate::engines::redis::transport::servers::Servers;
 use crate::error::Error;
 use leasehold_core::{Block, Instant, ResourceName, Token};
+use leasehold_wire::recovery::MIN_COUNTER;
 use leasehold_wire::{Call, counter, raise, raise_to, raise_unless_low};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,7 +41,7 @@ impl Locks {
 
     fn single_tracker(&self) -> Option<&Arc<RecoveryTracker>> {
         match &self.servers {
-            Servers::One(node) => node.target.recovery.as_ref(),
+            Servers::One(node) => node.recovery.as_ref(),
             Servers::Cluster(_) => None,
         }
     }
@@ -48,6 +49,12 @@ impl Locks {
     /// The largest token so far. The tokens of a request that is sent now must be larger.
     pub(crate) fn seen_token(&self, resource: &ResourceName) -> u64 {
         self.counter_bounds(resource).seen.load(Ordering::Acquire)
+    }
+
+    /// Records a value of a lock's counter that gave this client no token.
+    pub(super) fn note_counter(&self, resource: &ResourceName, counter: u64) {
+        let bounds = self.counter_bounds(resource);
+        bounds.read.fetch_max(counter, Ordering::AcqRel);
     }
 
     /// Returns `count` tokens from `first` on, unless the store may have issued them before.
@@ -81,6 +88,7 @@ impl Locks {
         count: u32,
         seen: u64,
     ) -> Option<Block> {
+        self.note_counter(resource, last);
         let first = last.checked_sub(u64::from(count).checked_sub(1)?)?;
         let first = self.accept_tokens(resource, first, count, seen)?;
         Some(Block { first, count })
@@ -149,7 +157,15 @@ impl Locks {
         let seen = self.seen_token(resource);
 
         let key = self.space.keys(resource).counter;
-        let counter = self.call_raise(conn, &raise(&key), deadline).await?;
+        let call = self.raise_slot_call(resource);
+        let mut counter = self.call_raise(conn, &call, deadline).await?;
+        // Either a flush has just followed the check, or the script cannot read the node's counter.
+        if counter < MIN_COUNTER {
+            if let Some(server) = self.tracked_node(resource) {
+                self.check_recovery(&server).await?;
+            }
+            counter = self.call_raise(conn, &raise(&key), deadline).await?;
+        }
         check_clock(counter, floor)?;
 
         // A new primary's clock may be slightly behind the old one's.

@@ -388,7 +388,7 @@ impl Quorum {
             targets, max_ttl, ..
         } = config;
         let space = targets[0].space.clone();
-        let remembers_quorum = targets[0].recovery.is_some();
+        let remembers_quorum = targets[0].has_recovery;
 
         Arc::new_cyclic(|quorum: &Weak<Quorum>| {
             let new_member = |target: Target| {
@@ -403,7 +403,7 @@ impl Quorum {
                 let space = target.space.clone();
                 let target = Target {
                     read_only: context.events.is_read_only(),
-                    recovery: None,
+                    has_recovery: false,
                     ..target
                 };
                 let node = Node::new(target, inbox.client_context(&space, context, listener));

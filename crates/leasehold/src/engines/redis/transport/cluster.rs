@@ -371,7 +371,6 @@ impl Cluster {
         let seed = &self.seeds[0];
         let target = Target {
             address: seed.address.with_host(host, port),
-            recovery: seed.recovery.as_ref().map(|_| Arc::default()),
             ..seed.clone()
         };
         let node = Node::new(target, self.client.clone());
@@ -402,7 +401,7 @@ impl Cluster {
         }
 
         for (node, ranges) in node_slots {
-            if let Some(tracker) = &node.target.recovery
+            if let Some(tracker) = &node.recovery
                 && let Some(keys) = node.target.space.node_recovery(&ranges)
             {
                 tracker.set_keys(keys);
@@ -486,7 +485,7 @@ impl Cluster {
 
         let query = async {
             let watch = DeadlineWatch::new(runtime.clone());
-            let (conn, _) = handshake::open(seed, &watch, None, deadline).await?;
+            let (conn, _) = handshake::open(seed, &watch, None, None, deadline).await?;
             query_node(runtime, &conn, seed).await
         };
 

@@ -1,6 +1,5 @@
 //! Reads a server's address, credentials and options from a Redis URL.
 
-use super::recovery::RecoveryTracker;
 use super::sentinel::Sentinels;
 use crate::engine::Confirmation;
 use crate::error::Error;
@@ -88,8 +87,8 @@ pub(crate) struct Target {
     pub(crate) replicas: Confirmation,
     /// False if `replicas` is the default, which waits only where the server and the user allow it.
     pub(crate) names_replicas: bool,
-    /// `None` if this client takes no part in recoveries. Clones of the target share it.
-    pub(crate) recovery: Option<Arc<RecoveryTracker>>,
+    /// False if this client takes no part in recoveries.
+    pub(crate) has_recovery: bool,
     /// True if locks have copies while the server evicts keys. A read-only client reads them too.
     pub(crate) may_keep_copies: bool,
     pub(crate) in_cluster: bool,
@@ -177,7 +176,7 @@ impl Target {
             space: space.map_err(|error| Error::config(error.to_string()))?,
             replicas: parse_replicas(settings)?,
             names_replicas: settings.get("replicas").is_some(),
-            recovery: has_recovery.then(Arc::default),
+            has_recovery,
             may_keep_copies: has_recovery && settings.url.scheme != Scheme::Redlock,
             in_cluster: false,
             may_batch: false,

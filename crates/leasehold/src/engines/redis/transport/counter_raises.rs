@@ -7,7 +7,7 @@ use crate::runtime::Unpoisoned;
 use leasehold_core::Instant;
 use rustc_hash::FxHashSet;
 use std::sync::Mutex;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// What a client knows about one token counter.
@@ -18,6 +18,16 @@ pub(crate) struct CounterBounds {
     pub(crate) floor: AtomicU64,
     /// The largest token that the client has received.
     pub(crate) seen: AtomicU64,
+    /// The largest value that the client has read without receiving a token.
+    pub(crate) read: AtomicU64,
+}
+
+impl CounterBounds {
+    /// The largest value that the counter is known to have reached.
+    pub(crate) fn reached(&self) -> u64 {
+        let values = [&self.floor, &self.seen, &self.read].map(|one| one.load(Ordering::Acquire));
+        values.into_iter().fold(0, u64::max)
+    }
 }
 
 pub(crate) struct CounterRaises {

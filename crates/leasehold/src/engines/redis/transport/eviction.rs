@@ -36,7 +36,7 @@ impl Eviction {
     pub(super) fn queries(target: &Target) -> Vec<Cmd> {
         let mut queries = vec![Info::query("memory"), Info::query("stats")];
         if let Some(copies) = target.space.shared_copies()
-            && target.can_keep_copies()
+            && target.may_keep_copies
         {
             queries.push(cmd("HGET").arg(copies).arg(WANTED_FIELD).clone());
         }
@@ -75,13 +75,14 @@ impl Eviction {
         !matches!(self, Eviction::Unknown | Eviction::Unsupported)
     }
 
-    /// Returns a warning if an eviction can give a lock a second holder.
-    pub(super) fn warning(&self, target: &Target) -> Option<String> {
+    /// Returns a warning if an eviction can give a lock a second holder. The copies depend on the
+    /// recovery, so there are none if that `is_denied`.
+    pub(super) fn warning(&self, target: &Target, is_denied: bool) -> Option<String> {
         let Eviction::Policy(policy) = self else {
             return None;
         };
 
-        (!target.survives_eviction(policy)).then(|| {
+        (is_denied || !target.survives_eviction(policy)).then(|| {
             format!(
                 "the server may evict locks when memory is short (maxmemory-policy is {policy}; noeviction keeps them)"
             )
@@ -96,17 +97,10 @@ pub(crate) fn has_evicted(stats: &Reply) -> Option<bool> {
 }
 
 impl Target {
-    /// True if the URL allows [copies](leasehold_wire::copies), and the server has not denied the
-    /// recovery that they depend on.
-    pub(crate) fn can_keep_copies(&self) -> bool {
-        let is_denied = self.recovery.as_ref().is_some_and(|one| one.is_denied());
-        self.may_keep_copies && !is_denied
-    }
-
-    /// True if the copies keep locks exclusive under this policy. On a Cluster, nothing shows that
-    /// they were evicted themselves.
+    /// True if the [copies](leasehold_wire::copies) keep locks exclusive under this policy. On a
+    /// Cluster, nothing shows that they were evicted themselves.
     pub(crate) fn survives_eviction(&self, policy: &str) -> bool {
-        self.can_keep_copies() && (!self.in_cluster || policy.starts_with("volatile"))
+        self.may_keep_copies && (!self.in_cluster || policy.starts_with("volatile"))
     }
 }
 

@@ -10,6 +10,7 @@ use super::confirmations::Confirmations;
 use super::connection::{Connection, DeadlineWatch};
 use super::eviction::{self, Eviction};
 use super::handshake::{self, Handshake};
+use super::recovery::RecoveryTracker;
 use super::replica_survey::{ReplicaSurvey, Surveyor};
 use super::sentinel;
 use crate::error::{Error, ErrorCause, ErrorKind};
@@ -87,6 +88,8 @@ pub(crate) struct Node {
     pub(crate) confirmations: Arc<Confirmations>,
     /// Whether `replicas=auto` has a replica to wait for.
     pub(crate) replicas: Arc<ReplicaSurvey>,
+    /// `None` if this client takes no part in recoveries.
+    pub(crate) recovery: Option<Arc<RecoveryTracker>>,
     needs_copies: Arc<AtomicBool>,
     /// Notified when the sentinels name a new primary.
     primary_moved: Arc<Notify>,
@@ -152,8 +155,15 @@ impl Node {
             topology_stale,
         } = client;
 
+        // The keys of a Cluster's node depend on its slots.
+        let recovery = target.has_recovery.then(Arc::<RecoveryTracker>::default);
+        if let Some(tracker) = recovery.as_ref().filter(|_| !target.in_cluster) {
+            tracker.set_keys(target.space.recovery(target.db));
+        }
+
         Arc::new(Node {
             target,
+            recovery,
             watch: DeadlineWatch::new(runtime.clone()),
             runtime,
             subscriber,
@@ -245,7 +255,9 @@ impl Node {
 
     /// True if the locks on this server have copies, since it may evict keys.
     pub(crate) fn keeps_copies(&self) -> bool {
-        self.needs_copies.load(Ordering::Relaxed) && self.target.can_keep_copies()
+        // The copies depend on the recovery.
+        let is_denied = || self.recovery.as_ref().is_some_and(|one| one.is_denied());
+        self.target.may_keep_copies && self.needs_copies.load(Ordering::Relaxed) && !is_denied()
     }
 
     fn spawn_watchers(self: &Arc<Node>) {
@@ -527,8 +539,17 @@ impl Node {
             hears_roll_call: kind == ConnKind::Driver,
             ..self.subscriber.clone()
         });
-        let opening =
-            async move { handshake::open(&target, &watch, subscriber.as_ref(), deadline).await };
+        let tracker = self.recovery.clone();
+        let opening = async move {
+            handshake::open(
+                &target,
+                &watch,
+                subscriber.as_ref(),
+                tracker.as_ref(),
+                deadline,
+            )
+            .await
+        };
 
         // Every connection but the caller's is opened here, on the driver thread.
         let (ConnKind::Caller, Some(caller)) = (kind, &self.caller_runtime) else {

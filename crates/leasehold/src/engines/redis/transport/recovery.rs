@@ -1,6 +1,6 @@
-//! Tracks whether one server may be recovering from a loss of data.
+//! Shares one server's [`Participant`] between its connections, and wakes those who wait for it.
 //!
-//! Handshakes, raises and roll calls *pause* this client's claims on the server. Only
+//! Handshakes, raises, pings and roll calls *pause* this client's claims on the server. Only
 //! `lock/recovery` resumes them, once the server has said that no recovery is open.
 
 use super::counter_raises::CounterBounds;
@@ -8,27 +8,23 @@ use super::errors::CommandError;
 use super::shards;
 use crate::error::{Error, ErrorCause};
 use crate::runtime::Unpoisoned;
+use leasehold_core::recovery::{Check, Participant};
 use leasehold_wire::recovery::{self, Evidence, Phase, Status};
 use leasehold_wire::{Call, RecoveryKeys, Reply};
+use std::mem;
 use std::pin::pin;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use tokio::sync::Notify;
 
 #[derive(Debug, Default)]
 pub(crate) struct RecoveryTracker {
     /// The bounds of the counter in `keys`.
     pub(crate) counter: CounterBounds,
-    /// Wakes the task that takes part in this server's recoveries.
+    /// Wakes the task that takes the participant's steps.
     pub(crate) wake: Notify,
-    /// True once that task has been spawned.
-    pub(crate) has_task: AtomicBool,
     /// The number of the latest check, and its result. Locked during a check.
     pub(crate) last_check: tokio::sync::Mutex<Option<(u64, Result<(), Error>)>>,
-    /// Written only under the mutex of `state`, like `is_denied`.
-    is_paused: AtomicBool,
-    /// True if the server rejects the scripts or their keys. The client then locks without them.
-    is_denied: AtomicBool,
     state: Mutex<State>,
     /// Notified when a pause ends, or a check fails.
     settled: Notify,
@@ -36,50 +32,72 @@ pub(crate) struct RecoveryTracker {
 
 #[derive(Debug, Default)]
 struct State {
+    participant: Participant,
     /// `None` on a Cluster node whose slots are not known yet.
     keys: Option<RecoveryKeys>,
     /// The run that the server has reported since the last new connection.
     run: String,
-    /// The ID in the last roll call.
-    roll_call: u64,
-    /// Counts the reasons to pause, so that an older reply does not end a newer pause.
-    alarms: u64,
+    has_task: bool,
+    /// How many checks have begun.
     checks: u64,
     /// Why the last check has failed.
     error: Option<Error>,
 }
 
 impl RecoveryTracker {
+    /// Reads or advances the state machine, and wakes those whom a change concerns.
+    pub(crate) fn with<T>(&self, call: impl FnOnce(&mut Participant) -> T) -> T {
+        let participant = &mut self.state.locked().participant;
+        let was_paused = participant.is_paused();
+        let result = call(participant);
+
+        if participant.is_paused() != was_paused {
+            self.wake.notify_one();
+            if was_paused {
+                self.settled.notify_waiters();
+            }
+        }
+        result
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.state.locked().participant.is_paused()
+    }
+
+    /// True if the server rejects the scripts or their keys. The client then locks without them.
+    pub(crate) fn is_denied(&self) -> bool {
+        self.state.locked().participant.is_denied()
+    }
+
+    /// Returns true on the first call. The caller must then spawn the server's task.
+    pub(crate) fn needs_task(&self) -> bool {
+        !mem::replace(&mut self.state.locked().has_task, true)
+    }
+
     pub(crate) fn set_keys(&self, keys: RecoveryKeys) {
-        let old_keys = self.state.locked().keys.replace(keys.clone());
-        // What this client has seen of another counter is no evidence.
-        if old_keys.is_some_and(|old_keys| old_keys != keys) {
-            self.counter.floor.store(0, Ordering::Release);
+        let mut state = self.state.locked();
+        let old_keys = state.keys.replace(keys.clone());
+        if old_keys.as_ref() == Some(&keys) {
+            return;
         }
 
-        if self.is_paused() {
-            self.wake.notify_one();
-        }
+        // What this client has seen of another counter is no evidence, and the old keys may have
+        // been rejected only because their slot was moving.
+        self.counter.floor.store(0, Ordering::Release);
+        state.participant.allow();
+        self.wake.notify_one();
     }
 
     pub(crate) fn keys(&self) -> Option<RecoveryKeys> {
         self.state.locked().keys.clone()
     }
 
-    pub(crate) fn is_paused(&self) -> bool {
-        self.is_paused.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn is_denied(&self) -> bool {
-        self.is_denied.load(Ordering::Acquire)
-    }
-
     /// Records that a main connection is being opened, which may lead to another server.
-    pub(super) fn on_connect(&self) {
+    pub(super) fn forget_server(&self) {
         let mut state = self.state.locked();
         state.run.clear();
         state.error = None;
-        self.is_denied.store(false, Ordering::Release);
+        state.participant.allow();
     }
 
     /// True if the last check has reached this run of the server.
@@ -88,14 +106,8 @@ impl RecoveryTracker {
     }
 
     pub(super) fn on_roll_call(&self, id: u64) {
-        self.state.locked().roll_call = id;
-        self.pause();
+        self.with(|participant| participant.on_roll_call(id));
         self.wake.notify_one();
-    }
-
-    /// True if the recovery `id` has counted this client as a listener.
-    pub(crate) fn has_heard(&self, id: u64) -> bool {
-        self.state.locked().roll_call == id
     }
 
     pub(crate) fn evidence(&self) -> Evidence {
@@ -108,50 +120,27 @@ impl RecoveryTracker {
     /// Returns the call that raises the counter, or opens a recovery.
     pub(crate) fn open_call(&self) -> Option<Call> {
         let state = self.state.locked();
-        let keys = state.keys.as_ref()?;
-        Some(recovery::open(keys, self.evidence(), &state.run))
+        let open = if state.participant.can_listen() {
+            recovery::open
+        } else {
+            recovery::open_without_roll_call
+        };
+        Some(open(state.keys.as_ref()?, self.evidence(), &state.run))
     }
 
     /// Reads the reply to [`RecoveryTracker::open_call`], and pauses if a recovery is open.
     pub(crate) fn on_open_reply(&self, reply: &Reply) -> Result<Phase, CommandError> {
         let Status { phase, run } = Status::read(reply)?;
         self.state.locked().run = run;
-        if matches!(phase, Phase::Open(_)) {
-            self.pause();
+        if let Phase::Open(id) = phase {
+            self.with(|participant| participant.on_open(id));
         }
         Ok(phase)
     }
 
-    pub(super) fn pause(&self) {
-        let mut state = self.state.locked();
-        state.alarms += 1;
-        if !self.is_denied() && !self.is_paused.swap(true, Ordering::AcqRel) {
-            self.wake.notify_one();
-        }
-    }
-
-    pub(crate) fn alarms(&self) -> u64 {
-        self.state.locked().alarms
-    }
-
-    /// Ends the pause, unless there was a new reason for it since [`RecoveryTracker::alarms`].
-    pub(crate) fn try_resume(&self, alarms: u64) -> bool {
-        let state = self.state.locked();
-        if state.alarms != alarms {
-            return false;
-        }
-
-        self.is_paused.store(false, Ordering::Release);
-        self.settled.notify_waiters();
-        true
-    }
-
-    /// Gives up on recoveries until the next connection.
-    pub(crate) fn deny(&self) {
-        let _state = self.state.locked();
-        self.is_denied.store(true, Ordering::Release);
-        self.is_paused.store(false, Ordering::Release);
-        self.settled.notify_waiters();
+    /// Ends the pause, unless an alarm has followed the start of `check`.
+    pub(crate) fn try_resume(&self, check: Check) -> bool {
+        self.with(|participant| participant.on_closed(check))
     }
 
     /// How many checks have begun.
@@ -160,7 +149,7 @@ impl RecoveryTracker {
     }
 
     /// Counts a check, and returns its number.
-    pub(crate) fn begin_check(&self) -> u64 {
+    pub(crate) fn count_check(&self) -> u64 {
         let mut state = self.state.locked();
         state.checks += 1;
         state.checks
@@ -168,10 +157,11 @@ impl RecoveryTracker {
 
     /// Records whether a check has failed for another reason than an open recovery.
     pub(crate) fn end_check(&self, result: &Result<(), Error>) {
+        let mut state = self.state.locked();
         let error = result.as_ref().err();
-        let error = error.filter(|error| self.is_paused() && !is_pause(error));
+        let error = error.filter(|error| state.participant.is_paused() && !is_pause(error));
 
-        self.state.locked().error = error.cloned();
+        state.error = error.cloned();
         if error.is_some() {
             self.settled.notify_waiters();
         }
@@ -179,11 +169,8 @@ impl RecoveryTracker {
 
     /// Returns why claims are paused.
     pub(crate) fn error(&self) -> Error {
-        self.state
-            .locked()
-            .error
-            .clone()
-            .unwrap_or_else(pause_error)
+        let error = self.state.locked().error.clone();
+        error.unwrap_or_else(pause_error)
     }
 
     /// Completes once the pause has ended, or a check has failed.

@@ -34,7 +34,7 @@ async fn first_attempt_on_a_new_server_gets_its_lock() {
 #[tokio::test]
 async fn flush_waits_only_for_listeners_of_its_database() {
     let server = RedisServer::start();
-    let _listener = connect(&server.plain_url()).await;
+    let _guard = acquire(job(&connect(&server.plain_url()).await)).await;
     let mut other_database = server.connection();
     let mut other_database = other_database.as_pubsub();
     other_database
@@ -107,17 +107,63 @@ async fn servers_that_share_their_state_open_a_recovery_once() {
 }
 
 #[tokio::test]
-async fn counter_ahead_of_the_clock_is_never_lowered() {
-    let mut server = RedisServer::start();
-    connect(&server.plain_url()).await.shutdown().await;
-    let ahead = counter(&server) + HOUR_US;
-    server.query::<()>(&["SET", space().counter(), &ahead.to_string()]);
-    server.query::<()>(&["SAVE"]);
-    restart(&mut server);
+async fn counter_ahead_of_the_clock_opens_a_recovery_and_lowers_no_token() {
+    for options in ["", "?recovery=off"] {
+        let mut server = RedisServer::start();
+        connect(&server.plain_url()).await.shutdown().await;
+        let ahead = counter(&server) + HOUR_US;
+        server.query::<()>(&["SET", space().counter(), &ahead.to_string()]);
+        server.query::<()>(&["SAVE"]);
+        restart(&mut server);
 
+        open(&server, NO_EVIDENCE, "");
+
+        assert!(is_open(&server));
+        let client = connect(&(server.plain_url() + options)).await;
+        assert!(acquire(job(&client)).await.token().counter() > ahead);
+    }
+}
+
+#[test]
+fn restore_extends_the_pause_up_to_its_cap() {
+    let server = RedisServer::start();
     open(&server, NO_EVIDENCE, "");
+    let number = |field| state(&server, field).unwrap().parse::<u64>().unwrap();
+    let extend = recovery::extend(&space().recovery(0), number("id"));
+    let opened = number("opened");
 
-    assert_eq!(counter(&server), ahead);
+    set_state(&server, "opened", &(opened - 10_000_000).to_string());
+    call_script(&server, &extend);
+    assert!((12_000_000..30_000_000).contains(&number("pause")));
+
+    set_state(&server, "opened", &(opened - HOUR_US).to_string());
+    call_script(&server, &extend);
+    assert_eq!(number("pause"), 30_000_000);
+}
+
+#[tokio::test]
+async fn last_answer_to_a_roll_call_ends_the_extension() {
+    let server = RedisServer::start();
+    connect(&server.plain_url()).await.shutdown().await;
+    let run = state(&server, "run").unwrap();
+    let keys = space().recovery(0);
+    let listeners = || server.query::<(String, u32)>(&["PUBSUB", "NUMSUB", &keys.roll_call]);
+    eventually("the client is gone", || listeners().1 == 0).await;
+    let mut listener = server.connection();
+    let mut listener = listener.as_pubsub();
+    listener.subscribe(&keys.roll_call).unwrap();
+    flush(&server);
+    open(&server, NO_EVIDENCE, &run);
+    let id = state(&server, "id").unwrap().parse().unwrap();
+    // Whatever the speed of this test, the pause is not over.
+    let opened: u64 = state(&server, "opened").unwrap().parse().unwrap();
+    call_script(&server, &recovery::extend(&keys, id));
+    set_state(&server, "opened", &(opened + HOUR_US).to_string());
+
+    call_script(&server, &recovery::close(&keys, NO_EVIDENCE, id, None));
+    assert!(is_open(&server));
+    call_script(&server, &recovery::close(&keys, NO_EVIDENCE, id, Some(1)));
+    assert!(!is_open(&server));
 }
 
 #[tokio::test]

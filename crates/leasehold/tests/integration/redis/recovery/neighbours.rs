@@ -1,6 +1,7 @@
 //! What must keep working beside recoveries.
 
 use super::{acquire, assert_released, connect, flush, is_busy, job, space};
+use crate::support::cluster::RedisCluster;
 use crate::support::redis::{RedisServer, call_counts, count};
 use crate::support::redis_client::eventually;
 use leasehold::{Client, ErrorKind, Fallback};
@@ -80,13 +81,51 @@ async fn free_lock_takes_two_round_trips() {
 async fn only_a_holder_pings() {
     let server = RedisServer::start();
     let client = connect(&server.plain_url()).await;
-    let pings = || count(&call_counts(&server), "ping");
+    let reads = || count(&call_counts(&server), "get");
 
+    let before = reads();
     tokio::time::sleep(Duration::from_millis(1500)).await;
-    assert_eq!(pings(), 0);
+    assert_eq!(reads(), before);
     let _guard = acquire(job(&client)).await;
 
-    eventually("it pings", || pings() > 0).await;
+    let before = reads();
+    eventually("it pings", || reads() > before).await;
+}
+
+#[tokio::test]
+async fn only_a_client_with_claims_listens() {
+    let server = RedisServer::start();
+    let client = connect(&server.plain_url()).await;
+    let channel = space().recovery(0).roll_call;
+    let listeners = || {
+        server
+            .query::<(String, u32)>(&["PUBSUB", "NUMSUB", &channel])
+            .1
+    };
+
+    eventually("it stops listening", || listeners() == 0).await;
+    let guard = acquire(job(&client)).await;
+    assert_eq!(listeners(), 1);
+
+    assert_released(guard).await;
+    eventually("it stops again", || listeners() == 0).await;
+}
+
+#[tokio::test]
+async fn new_slot_of_a_cluster_needs_no_second_claim() {
+    let cluster = RedisCluster::start(0);
+    let client = connect(&cluster.plain_url()).await;
+    let lock = |number| client.mutex(cluster.name_on_shard(0, number)).unwrap();
+    assert_released(acquire(lock(0)).await).await;
+    let checks = || count(&call_counts(&cluster.nodes[0]), "info");
+    let before = checks();
+
+    for number in 1..=100 {
+        assert_released(acquire(lock(number)).await).await;
+    }
+
+    // Each check for a recovery calls `INFO`, as do the surveys of replicas and this test.
+    assert!(checks() - before < 50);
 }
 
 #[tokio::test]

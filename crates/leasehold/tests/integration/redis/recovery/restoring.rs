@@ -2,7 +2,7 @@
 
 use super::{LONG_TTL, acquire, assert_released, connect, flush, is_busy, job, restart, space};
 use crate::support::cluster::RedisCluster;
-use crate::support::redis::RedisServer;
+use crate::support::redis::{RedisServer, call_counts, count};
 use crate::support::redis_client::{TIMEOUT, eventually};
 use futures_util::future::join_all;
 use leasehold::{Client, Guard, LossReason};
@@ -69,6 +69,24 @@ async fn many_holds_are_restored_and_listed() {
         }
     };
     timeout(TIMEOUT, listing).await.expect("all are listed");
+}
+
+#[tokio::test]
+async fn pause_lasts_while_a_distant_holder_restores() {
+    const COUNT: usize = 10_000;
+    let server = RedisServer::start();
+    let proxy = Proxy::for_port(server.port());
+    let client = connect(&proxy.plain_url()).await;
+    let lock = |number: usize| client.mutex(number.to_string()).unwrap().ttl(LONG_TTL);
+    let _guards = join_all((0..COUNT).map(|number| acquire(lock(number)))).await;
+    // The restore takes six round trips, which is longer than a pause without extensions.
+    proxy.set_delay(Duration::from_millis(250));
+
+    flush(&server);
+    assert!(!is_busy(job(&connect(&server.plain_url()).await)).await);
+
+    let restored: Vec<String> = server.query(&["KEYS", "leasehold:[0-9]*"]);
+    assert_eq!(restored.len(), COUNT);
 }
 
 #[tokio::test]
@@ -179,6 +197,29 @@ async fn known_token_without_key_is_lost_but_blocks_rivals() {
 }
 
 #[tokio::test]
+async fn renewed_hold_is_lost_if_the_snapshot_knows_a_later_holder() {
+    let mut server = RedisServer::start();
+    let proxy = Proxy::for_port(server.port());
+    let lock = job(&connect(&proxy.plain_url()).await).ttl(Duration::from_secs(60));
+    let guard = acquire(lock).await;
+    let renewals = || count(&call_counts(&server), "pttl");
+    let before = renewals();
+    // A reconnect makes the holder renew.
+    proxy.reset_connections();
+    eventually("it renews", || renewals() > before).await;
+
+    proxy.reject_connections(true);
+    proxy.reset_connections();
+    server.query::<()>(&["DEL", "leasehold:job"]);
+    assert_released(acquire(job(&connect(&server.plain_url()).await)).await).await;
+    server.query::<()>(&["SAVE"]);
+    restart(&mut server);
+    proxy.reject_connections(false);
+
+    assert_eq!(loss_of(&guard).await, LossReason::Store);
+}
+
+#[tokio::test]
 async fn holder_replaces_its_predecessor_in_older_data() {
     let mut server = RedisServer::start();
     let client = connect(&server.plain_url()).await;
@@ -266,6 +307,25 @@ async fn holder_keeps_lock_through_restart_of_cluster_node() {
         assert!(is_busy(lock(&connect(&url).await)).await);
         assert_released(guard).await;
     }
+}
+
+#[tokio::test]
+async fn connected_client_gets_no_lock_of_a_flushed_cluster() {
+    let cluster = RedisCluster::start(0);
+    let holder = connect(&cluster.plain_url()).await;
+    let rival = connect(&cluster.plain_url()).await;
+    let lock = |client: &Client, number: u32| {
+        let lock = client.mutex(number.to_string()).unwrap();
+        lock.ttl(LONG_TTL)
+    };
+    let guards = join_all((0..12).map(|number| acquire(lock(&holder, number)))).await;
+    join_all((12..24).map(|number| acquire(lock(&rival, number)))).await;
+
+    cluster.nodes.iter().for_each(flush);
+
+    let are_busy = join_all((0..12).map(|number| is_busy(lock(&rival, number)))).await;
+    assert_eq!(are_busy, [true; 12]);
+    join_all(guards.into_iter().map(assert_released)).await;
 }
 
 #[tokio::test]

@@ -1,7 +1,4 @@
 //! A *check* asks a server whether a recovery is open, and if so, takes part in it.
-//!
-//! One task per server repeats the check while that server is paused. Otherwise it pings the server
-//! while this client holds a lock there.
 
 use super::TrackedNode;
 use crate::engine::Event;
@@ -11,24 +8,17 @@ use crate::engines::redis::lock::tokens::check_clock;
 use crate::engines::redis::transport::cluster::Redirect;
 use crate::engines::redis::transport::connection::Connection;
 use crate::engines::redis::transport::errors::CommandError;
-use crate::engines::redis::transport::node::{IO_TIMEOUT, Node};
+use crate::engines::redis::transport::node::IO_TIMEOUT;
 use crate::engines::redis::transport::recovery::{is_denial, pause_error};
 use crate::engines::redis::transport::script::{eval_cmd, single_reply};
 use crate::error::Error;
 use crate::runtime::Unpoisoned;
+use leasehold_core::recovery::{Check, Participant};
 use leasehold_core::{ClaimId, ResourceName};
 use leasehold_wire::recovery::{Phase, close};
 use leasehold_wire::{Call, Reply};
-use redis::cmd;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
-use std::time::Duration;
-
-const PING_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The bounds of the delay between two checks during a pause. It doubles each time.
-const MIN_CHECK_DELAY: Duration = Duration::from_millis(1);
-const MAX_CHECK_DELAY: Duration = Duration::from_millis(100);
 
 /// How a check has ended early.
 enum Stop {
@@ -43,19 +33,6 @@ impl From<CommandError> for Stop {
 }
 
 impl Locks {
-    /// Called when a server has a new connection. Starts or wakes its task.
-    pub(crate) fn watch_for_recoveries(self: &Arc<Locks>, node: &Arc<Node>) {
-        let (Some(_), Some(tracker)) = (self.recovery.get(), &node.target.recovery) else {
-            return;
-        };
-
-        if tracker.has_task.swap(true, Ordering::AcqRel) {
-            return tracker.wake.notify_one();
-        }
-        self.runtime
-            .spawn(watch_server(Arc::downgrade(self), Arc::downgrade(node)));
-    }
-
     /// Returns the result of a check that begins after this call. Concurrent callers share one.
     ///
     /// If it succeeds, the server's counter is raised. If a recovery stays open, the error says so,
@@ -71,14 +48,15 @@ impl Locks {
             return result.clone();
         }
 
-        let number = tracker.begin_check();
-        let result = self.check(server).await;
+        let number = tracker.count_check();
+        let result = self.check_once(server).await;
         tracker.end_check(&result);
         *last = Some((number, result.clone()));
         result
     }
 
-    async fn check(self: &Arc<Locks>, server: &TrackedNode) -> Result<(), Error> {
+    /// Runs one check, and gives up on recoveries if the server will never allow them.
+    async fn check_once(self: &Arc<Locks>, server: &TrackedNode) -> Result<(), Error> {
         let recovery = self.recovery.get().expect("the server is tracked");
         let conn = server.node.driver_conn()?;
         let error = match recovery.take_part(self, server, &conn).await {
@@ -95,7 +73,7 @@ impl Locks {
             None if !is_denial(&error) => Err(error.into_error(&self.space)),
             // A migration of the one slot with the recovery's keys must not stop the whole node.
             _ => {
-                server.tracker.deny();
+                server.tracker.with(Participant::deny);
                 recovery.wake_waiters(self, server);
                 Ok(())
             }
@@ -132,22 +110,23 @@ impl Recovery {
         let paused = || Stop::Other(pause_error());
 
         loop {
-            let alarms = tracker.alarms();
+            let check = tracker.with(|participant| participant.begin_check());
             let evidence = tracker.evidence();
             let (keys, call) = tracker.keys().zip(tracker.open_call()).ok_or_else(paused)?;
             let phase = tracker.on_open_reply(&locks.eval_here(conn, &call).await?)?;
 
             match phase {
                 Phase::Closed(counter) => {
-                    if !tracker.is_paused() || self.try_resume(locks, server, alarms, counter) {
+                    if !tracker.is_paused() || self.try_resume(locks, server, check, counter) {
                         return check_clock(counter, evidence.floor).map_err(Stop::Other);
                     }
                 }
                 Phase::Open(id) => {
                     self.outdate_requests(locks, server);
-                    let is_complete = self.restore(locks, server, conn, id).await;
+                    let is_complete = self.restore(locks, server, conn, &keys, id).await;
 
-                    let answering = (is_complete && tracker.has_heard(id)).then_some(locks.client);
+                    let is_called = tracker.with(|participant| participant.is_called(id));
+                    let answering = (is_complete && is_called).then_some(locks.client);
                     let call = close(&keys, tracker.evidence(), id, answering);
                     if locks.eval_here(conn, &call).await? == Reply::Int(1) {
                         return Err(paused());
@@ -158,11 +137,11 @@ impl Recovery {
     }
 
     /// Ends a pause, now that the server has raised its counter to `counter`.
-    fn try_resume(&self, locks: &Locks, server: &TrackedNode, alarms: u64, counter: u64) -> bool {
+    fn try_resume(&self, locks: &Locks, server: &TrackedNode, check: Check, counter: u64) -> bool {
         let tracker = &server.tracker;
         self.outdate_requests(locks, server);
         tracker.counter.floor.fetch_max(counter, Ordering::AcqRel);
-        if !tracker.try_resume(alarms) {
+        if !tracker.try_resume(check) {
             return false;
         }
 
@@ -193,53 +172,5 @@ impl Recovery {
         for waiter in waiters {
             self.events.send(Event::AskAgain(waiter));
         }
-    }
-
-    /// A host that has died sends no reset, so only a request reveals that its connection is dead.
-    fn ping_if_holding(&self, locks: &Locks, server: &TrackedNode) {
-        let now = locks.runtime.now();
-        let is_holding = self
-            .claims
-            .locked()
-            .iter_mut()
-            .any(|(_, claim)| claim.is_live(now) && locks.is_on(server, &claim.resource));
-
-        if is_holding && let Ok(conn) = server.node.driver_conn() {
-            // A connection whose reply is overdue closes itself.
-            let _ = conn.send(&[cmd("PING")], now + IO_TIMEOUT, Box::new(drop));
-        }
-    }
-}
-
-async fn watch_server(locks: Weak<Locks>, node: Weak<Node>) {
-    let mut check_delay = MIN_CHECK_DELAY;
-
-    while let Some(locks) = locks.upgrade()
-        && let Some(node) = node.upgrade().filter(|node| !node.is_closed())
-        && let Some(tracker) = node.target.recovery.clone()
-        && let Some(recovery) = locks.recovery.get()
-    {
-        let mut delay = PING_INTERVAL;
-        match TrackedNode::new(node) {
-            Some(server) if !tracker.is_paused() => {
-                check_delay = MIN_CHECK_DELAY;
-                recovery.ping_if_holding(&locks, &server);
-            }
-            // A new connection wakes this task, and so do the keys of a Cluster's node.
-            Some(server) if server.node.driver_conn().is_ok() && tracker.keys().is_some() => {
-                // The claims report a failure.
-                let _ = locks.check_recovery(&server).await;
-                delay = check_delay;
-                check_delay = MAX_CHECK_DELAY.min(check_delay * 2);
-            }
-            _ => {}
-        }
-
-        // The wait must not keep the client alive.
-        let runtime = locks.runtime.clone();
-        drop(locks);
-        runtime
-            .timeout_at(runtime.now() + delay, tracker.wake.notified())
-            .await;
     }
 }

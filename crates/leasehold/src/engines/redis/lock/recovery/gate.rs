@@ -9,6 +9,7 @@ use crate::engine::{DeferEvents, Event, Operation, Reply, Request, map_error};
 use crate::engines::redis::lock::NAME;
 use crate::engines::redis::lock::locks::Locks;
 use crate::engines::redis::lock::restorable::{Pending, Recovery, RestorableClaim, is_own_release};
+use crate::engines::redis::transport::node::IO_TIMEOUT;
 use crate::engines::redis::transport::recovery::{is_pause, pause_error};
 use crate::error::Error;
 use crate::runtime::Unpoisoned;
@@ -30,25 +31,37 @@ impl Recovery {
     /// See [`Engine::send`](crate::engine::Engine::send).
     pub(crate) fn send(&self, locks: &Arc<Locks>, mut request: Request) -> Option<Reply> {
         let mut claims = self.claims.locked();
-        if let Some(claim) = claims.claim_of(&request) {
+        let claim = claims.claim_of(&request);
+
+        // The renewal of another client's claim may resume its hold.
+        let may_lead_to_hold = match request.operation {
+            Operation::Claim(_) => true,
+            Operation::Renew { .. } => claim.is_none(),
+            Operation::Release(_) => false,
+        };
+        let server = may_lead_to_hold.then(|| locks.tracked_node(&request.resource));
+        let server = server.flatten();
+        if server.as_ref().is_some_and(|server| server.listen(locks)) {
+            request.awaited = false;
+        }
+
+        if let Some(claim) = claim {
             claim.on_request(&request);
 
-            if matches!(request.operation, Operation::Claim(_)) {
-                // That grant may be in the way of a restore. With this reply, the driver releases
-                // it, and makes a new claim.
-                if claim.has_discarded_grant {
-                    return Some(Reply::Claim(Ok(ClaimReply::Stale)));
-                }
-                // Without a connection, the engine knows the reason better.
-                if let Some(server) = locks.tracked_node(&request.resource)
-                    && server.tracker.is_paused()
-                    && server.node.driver_conn().is_ok()
-                {
-                    delay_claim(locks, claim, request);
-                    return None;
-                }
+            // A discarded grant may be in the way of a restore. With this reply, the driver releases
+            // the grant, and makes a new claim.
+            if matches!(request.operation, Operation::Claim(_)) && claim.has_discarded_grant {
+                return Some(Reply::Claim(Ok(ClaimReply::Stale)));
             }
-            claim.on_send(&mut request, false);
+            // Without a connection, the engine knows the reason better.
+            if let Some(server) = server
+                && server.tracker.is_paused()
+                && server.node.driver_conn().is_ok()
+            {
+                delay_claim(locks, claim, request);
+                return None;
+            }
+            record_send(locks, claim, &mut request, false);
         }
         drop(claims);
 
@@ -149,7 +162,7 @@ impl Recovery {
         };
 
         // Each later request of the claim takes this mutex first, so none overtakes this one.
-        claim.on_send(&mut request, true);
+        record_send(locks, claim, &mut request, true);
         if let Some(reply) = locks.send(request.clone()) {
             locks.events.send(request.reply_event(reply));
         }
@@ -160,6 +173,19 @@ impl Recovery {
         let reply = map_error(reply, add_context);
         self.events.send(request.reply_event(reply));
     }
+}
+
+fn record_send(
+    locks: &Locks,
+    claim: &mut RestorableClaim,
+    request: &mut Request,
+    is_repeated: bool,
+) {
+    let counter = match request.operation {
+        Operation::Renew { .. } => locks.counter_bounds(&request.resource).reached(),
+        _ => 0,
+    };
+    claim.on_send(request, is_repeated, counter);
 }
 
 fn on_claim_reply(
@@ -251,7 +277,7 @@ fn on_renew_reply(
         return Some(reply);
     };
 
-    claim.on_renewal(now);
+    claim.on_renewal(now, pending.counter);
     let want = pending.request.want;
     let is_downgrade =
         want.capacity() == claim.permits.capacity() && want.permits() < claim.permits.permits();
@@ -287,7 +313,7 @@ fn on_release_reply(
 }
 
 /// Handles a request that has found no lock, which may be the first sign of a flush.
-fn repeat_after_check(locks: &Arc<Locks>, request: Request, first_reply: Reply) {
+fn repeat_after_check(locks: &Arc<Locks>, mut request: Request, first_reply: Reply) {
     let locks = Arc::clone(locks);
     locks.runtime.clone().spawn(async move {
         let may_be_restored = match locks.tracked_node(&request.resource) {
@@ -300,6 +326,8 @@ fn repeat_after_check(locks: &Arc<Locks>, request: Request, first_reply: Reply) 
 
         let recovery = locks.recovery.get().expect("the gate has called this");
         if may_be_restored {
+            // The flush or the restore may have outlasted the request's own timeout.
+            request.deadline = request.deadline.max(locks.runtime.now() + IO_TIMEOUT);
             recovery.resend(&locks, request, first_reply);
         } else {
             recovery.reply(&request, first_reply);

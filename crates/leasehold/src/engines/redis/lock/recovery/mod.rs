@@ -2,12 +2,14 @@
 //!
 //! The server then opens a [recovery](leasehold_wire::recovery), and grants nothing while holders
 //! write their locks back. This folder is the client's part. `gate` sees each request and reply of
-//! the engine, whatever the kind of lock, and keeps the table in `restorable`. `check` asks a server
-//! whether a recovery is open, and takes part in it with `restore`.
+//! the engine, whatever the kind of lock, and keeps the table in `restorable`. `steps` does what
+//! the core's state machine decides for each server. Among those, `check` asks whether a recovery is
+//! open, and takes part in it with `restore`.
 
 mod check;
 mod gate;
 mod restore;
+mod steps;
 
 use super::locks::Locks;
 use crate::engine::FirstPause;
@@ -15,11 +17,12 @@ use crate::engines::redis::transport::node::Node;
 use crate::engines::redis::transport::recovery::RecoveryTracker;
 use crate::runtime::Unpoisoned;
 use leasehold_core::{ClaimId, ResourceName};
-use leasehold_wire::{LockState, Record};
+use leasehold_wire::recovery::raise_slot;
+use leasehold_wire::{Call, LockState, Record, raise};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long connecting waits for a recovery. A second more than the longest one lasts.
+/// How long connecting waits for a recovery. Only restores make one last longer.
 const MAX_FIRST_PAUSE: Duration = Duration::from_secs(5);
 
 /// A server that has recoveries.
@@ -31,7 +34,7 @@ pub(super) struct TrackedNode {
 
 impl TrackedNode {
     fn new(node: Arc<Node>) -> Option<TrackedNode> {
-        let tracker = node.target.recovery.clone()?;
+        let tracker = node.recovery.clone()?;
         (!tracker.is_denied()).then_some(TrackedNode { node, tracker })
     }
 }
@@ -47,6 +50,16 @@ impl Locks {
     pub(super) fn is_paused(&self, resource: &ResourceName) -> bool {
         self.tracked_node(resource)
             .is_some_and(|server| server.tracker.is_paused())
+    }
+
+    /// Returns the call that raises the counter of a lock's slot, unless that would hide a flush.
+    pub(super) fn raise_slot_call(&self, resource: &ResourceName) -> Call {
+        let counter = self.space.counter_of(resource);
+        let server = self.tracked_node(resource);
+        match server.and_then(|server| server.tracker.keys()) {
+            Some(node) => raise_slot(&counter, &node),
+            None => raise(&counter),
+        }
     }
 
     /// Remembers whether a waiter is behind a cooldown, which no holder would write back.
@@ -70,7 +83,7 @@ impl Locks {
         let servers = self.servers.primaries().into_iter();
         let paused: Vec<Arc<RecoveryTracker>> = servers
             .filter(|node| node.driver_conn().is_ok())
-            .filter_map(|node| node.target.recovery.clone())
+            .filter_map(|node| node.recovery.clone())
             .filter(|tracker| tracker.is_paused() && tracker.keys().is_some())
             .collect();
         if paused.is_empty() || first_pause.is_skipped() {

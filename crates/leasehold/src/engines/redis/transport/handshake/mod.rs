@@ -1,8 +1,9 @@
 //! The handshake of a connection: login, protocol, scripts, token counter and subscription.
 //!
-//! To *raise* the token counter is to set it to at least the server's time in microseconds. Doing
-//! so on connecting keeps fencing tokens increasing after the server has lost data, or opens a
-//! recovery. The subscription is to this client's own channel, on which it is notified of grants.
+//! The subscription is to this client's own channel, on which it is notified of grants, and to the
+//! roll call of recoveries.
+
+mod counter;
 
 use super::config::Target;
 use super::connection::{Connection, DeadlineWatch, OnPush};
@@ -12,20 +13,19 @@ use super::fallback_clients::FallbackClients;
 use super::features::{DeleteIfEqual, Product, ServerFeatures};
 use super::info::Info;
 use super::node::{NodeEvent, Subscriber};
-use super::recovery::is_denial;
-use super::script::{eval_cmd, to_replies};
-use super::{shards, socket};
+use super::recovery::RecoveryTracker;
+use super::script::to_replies;
+use super::socket;
 use crate::error::{Error, ErrorKind};
 use crate::net::dial;
 use crate::runtime::Runtime;
 use leasehold_core::Instant;
-use leasehold_wire::recovery::{MIN_COUNTER, Phase, roll_call};
-use leasehold_wire::{Call, Reply, counter, preloaded_scripts, probe, raise, slot};
+use leasehold_core::recovery::Participant;
+use leasehold_wire::recovery::roll_call;
+use leasehold_wire::{Reply, preloaded_scripts, slot};
 use redis::{Cmd, PushInfo, PushKind, Value, cmd};
 use std::io;
 use std::net::SocketAddr;
-use std::ops::Range;
-use std::slice;
 use std::sync::Arc;
 
 pub(crate) struct Handshake {
@@ -53,15 +53,16 @@ pub(crate) async fn open(
     target: &Target,
     watch: &Arc<DeadlineWatch>,
     subscriber: Option<&Subscriber>,
+    tracker: Option<&Arc<RecoveryTracker>>,
     deadline: Instant,
 ) -> Result<(Arc<Connection>, Handshake), Error> {
     let listener = subscriber.map(|subscriber| Arc::clone(&subscriber.listener));
-    let tracker = target.recovery.clone();
+    let roll_calls = tracker.cloned();
     let on_push: OnPush = Arc::new(move |push| {
         let (Some(listener), Some(message)) = (&listener, message_payload(push)) else {
             return;
         };
-        match (&tracker, roll_call(&message)) {
+        match (&roll_calls, roll_call(&message)) {
             (Some(tracker), Some(id)) => tracker.on_roll_call(id),
             _ => listener(NodeEvent::Message(message)),
         }
@@ -82,7 +83,8 @@ pub(crate) async fn open(
         let started = runtime.now();
         let hello = handshaker.close_on_error(handshaker.authenticate(watch, address).await)?;
         connection.set_round_trip(runtime.now().since(started));
-        let handshake = handshaker.close_on_error(handshaker.run(hello, subscriber).await)?;
+        let handshake = handshaker.run(hello, subscriber, tracker.map(Arc::as_ref));
+        let handshake = handshaker.close_on_error(handshake.await)?;
         Ok((connection, handshake))
     };
 
@@ -248,6 +250,7 @@ impl Handshaker<'_> {
         &self,
         hello: Option<Reply>,
         subscriber: Option<&Subscriber>,
+        tracker: Option<&RecoveryTracker>,
     ) -> Result<Handshake, CommandError> {
         self.check_mode(hello.as_ref())?;
 
@@ -289,19 +292,26 @@ impl Handshaker<'_> {
 
         // Subscribe first, so that a recovery is either found below or announced.
         let can_subscribe = hello.is_some() && product != Product::Garnet;
-        let subscribed = match subscriber {
-            Some(subscriber) if can_subscribe => self.subscribe(subscriber).await?,
-            _ => false,
+        let hears_roll_call = subscriber.is_some_and(|subscriber| subscriber.hears_roll_call);
+        let (subscribed, is_listening) = match subscriber {
+            Some(subscriber) if can_subscribe => {
+                let with_roll_call = hears_roll_call && tracker.is_some();
+                self.subscribe(subscriber, with_roll_call).await?
+            }
+            _ => (false, false),
         };
-        if let Some(subscriber) = subscriber {
-            self.notify_tracker(subscriber, in_info("run_id"));
+        if let (Some(_), Some(tracker)) = (subscriber, tracker) {
+            self.notify_tracker(tracker, hears_roll_call, in_info("run_id"));
+            if hears_roll_call {
+                tracker.with(|participant| participant.on_connect(is_listening));
+            }
         }
 
         // Raising the counter also detects a proxy that spreads the keys over shards. That fails
         // the handshake, so a batch never has keys on several shards.
         let should_raise = !self.target.in_cluster && !self.target.read_only;
         let counter = if should_raise {
-            self.raise_counter().await?
+            self.raise_counter(tracker).await?
         } else {
             None
         };
@@ -322,10 +332,11 @@ impl Handshaker<'_> {
             .prepare_for_locks(self.target.space.clone(), features);
 
         let eviction = Eviction::read(&eviction_replies, product);
+        let is_denied = tracker.is_some_and(RecoveryTracker::is_denied);
         Ok(Handshake {
             counter,
             subscribed,
-            warnings: Vec::from_iter(eviction.warning(self.target)),
+            warnings: Vec::from_iter(eviction.warning(self.target, is_denied)),
             eviction,
             has_fallback_clients,
         })
@@ -461,109 +472,38 @@ impl Handshaker<'_> {
         Ok(())
     }
 
-    /// Raises the token counter, and checks in the same round trip that all keys are on its server.
-    ///
-    /// Each *probe* is a script that reads the counter back, with a different first key. A proxy
-    /// with several shards routes some of them to a shard that lacks the raised value.
-    ///
-    /// Returns the counter, or `None` during a recovery.
-    async fn raise_counter(&self) -> Result<Option<u64>, CommandError> {
-        let probes: Vec<Call> = probe::shards(&self.target.space).collect();
-        let control = probe::own_shard(&self.target.space);
-
-        for _ in 0..shards::MAX_PROBE_ROUNDS {
-            let (phase, replies) = self.raise_before(&probes).await?;
-            let expected = counter_range(phase);
-
-            // A proxy may reorder a pipeline, so retry the probes now that the counter is written.
-            let is_unsharded = shards::check_probes(replies, &expected).is_ok() || {
-                let calls = [&probes, slice::from_ref(&control)].concat();
-                shards::check_with_control(self.eval_all(&calls).await?, &expected)?
-            };
-            if is_unsharded {
-                return Ok(match phase {
-                    Phase::Closed(counter) => Some(counter),
-                    Phase::Open(_) => None,
-                });
-            }
-        }
-        Err(CommandError::CounterVanishes)
-    }
-
-    /// Raises the counter or opens a recovery, and returns the replies to `probes`, which follow.
-    async fn raise_before(&self, probes: &[Call]) -> Result<(Phase, Vec<Reply>), CommandError> {
-        let eval = async |first: Call| {
-            let name = first.script.name;
-            let mut replies = self.eval_all(&[&[first], probes].concat()).await?;
-            match replies.remove(0) {
-                rejection @ Reply::Error(..) => Err(CommandError::rejected(rejection, name)),
-                reply => Ok((reply, replies)),
-            }
-        };
-
-        if let Some(tracker) = &self.target.recovery
-            && !tracker.is_denied()
-            && let Some(call) = tracker.open_call()
-        {
-            match eval(call).await {
-                Ok((reply, replies)) => return Ok((tracker.on_open_reply(&reply)?, replies)),
-                Err(error) if is_denial(&error) => tracker.deny(),
-                Err(error) => return Err(error),
-            }
-        }
-
-        let (reply, replies) = eval(raise(self.target.space.counter())).await?;
-        Ok((Phase::Closed(counter(reply)?), replies))
-    }
-
-    /// Calls scripts in one round trip, or in two if the server has not loaded them.
-    async fn eval_all(&self, calls: &[Call]) -> Result<Vec<Reply>, CommandError> {
-        let commands = |by_source| {
-            calls
-                .iter()
-                .map(|call| eval_cmd(call, by_source))
-                .collect::<Vec<_>>()
-        };
-
-        let results = self.send(&commands(false)).await?;
-        let is_unknown =
-            |reply: &Reply| matches!(reply, Reply::Error(code, _) if code == "NOSCRIPT");
-        if results.iter().any(is_unknown) {
-            self.send(&commands(true)).await
-        } else {
-            Ok(results)
-        }
-    }
-
     /// Tells the tracker of recoveries about a new connection for locks.
-    fn notify_tracker(&self, subscriber: &Subscriber, run_id: Option<String>) {
-        let Some(tracker) = &self.target.recovery else {
-            return;
-        };
+    fn notify_tracker(&self, tracker: &RecoveryTracker, is_driver: bool, run_id: Option<String>) {
         if !self.target.in_cluster {
-            return tracker.on_connect();
+            return tracker.forget_server();
         }
 
         // Only the Cluster knows which keys this node has, so its check follows the handshake.
         // A second connection to the same run needs none, and a pause would discard grants.
         let is_known_run = run_id.is_some_and(|run_id| tracker.knows_run(&run_id));
-        if subscriber.hears_roll_call || !is_known_run {
-            tracker.on_connect();
-            tracker.pause();
+        if is_driver || !is_known_run {
+            tracker.forget_server();
+            tracker.with(Participant::on_alarm);
         }
     }
 
-    /// Returns false if the server rejects it. Waiters then find their grants by polling.
-    async fn subscribe(&self, subscriber: &Subscriber) -> Result<bool, CommandError> {
+    /// Returns whether the server has accepted this client's channel, and that of the roll call.
+    /// Without the first, waiters find their grants by polling.
+    async fn subscribe(
+        &self,
+        subscriber: &Subscriber,
+        with_roll_call: bool,
+    ) -> Result<(bool, bool), CommandError> {
         // An ACL may deny only the roll call's channel, so that has a command of its own.
         let mut commands = vec![command(&["SUBSCRIBE", &subscriber.channel])];
-        if subscriber.hears_roll_call && self.target.recovery.is_some() {
+        if with_roll_call {
             let channel = self.target.space.recovery(self.target.db).roll_call;
             commands.push(command(&["SUBSCRIBE", &channel]));
         }
 
         let replies = self.send(&commands).await?;
-        Ok(!matches!(replies[..], [Reply::Error(..), ..]))
+        let is_accepted = |index| !matches!(replies.get(index), None | Some(Reply::Error(..)));
+        Ok((is_accepted(0), is_accepted(1)))
     }
 
     async fn send(&self, commands: &[Cmd]) -> Result<Vec<Reply>, CommandError> {
@@ -590,14 +530,6 @@ impl Handshaker<'_> {
             };
             error.while_connecting(self.target)
         })
-    }
-}
-
-/// The values that the counter can have for now.
-fn counter_range(phase: Phase) -> Range<u64> {
-    match phase {
-        Phase::Open(_) => 1..MIN_COUNTER,
-        Phase::Closed(counter) => counter..u64::MAX,
     }
 }
 
