@@ -21,6 +21,8 @@ HOST = "v1"
 """No fault is aimed at this host, since `verify` kills and pauses its own processes."""
 REPORT = "verify.json"
 STOP_TIMEOUT = 180
+UNATTENDED_WITNESSES = ("witness-2", "witness-3")
+"""The reservation and the cooldown of `verify`, which no process restores."""
 
 
 class Verify:
@@ -86,7 +88,7 @@ class Result:
 
     def _is_admitted(self, check: str, views: list[dict[str, Any]], faults: list[Fault]) -> bool:
         holds = [self._hold(view) for view in views]
-        last = holds[-1]
+        last, prefix = holds[-1], self.report["prefix"]
         failovers = [fault for fault in faults if fault.failover]
         match check:
             case "exclusion":
@@ -94,12 +96,8 @@ class Result:
                     missed_recovery(hold, last.start, faults) or _was_away(hold, failovers)
                     for hold in holds
                 )
-            # A lost witness had a second holder, at some time before `verify` noticed it.
-            case "no_loss" if last.lock.startswith(self.report["prefix"] + "witness-"):
-                spans = filter(None, (fault.served_by_old_primary.get(HOST) for fault in faults))
-                return any(
-                    first <= last.end and last.start <= end + IN_FLIGHT for first, end in spans
-                )
+            case "no_loss" if (name := last.lock.removeprefix(prefix)).startswith("witness-"):
+                return any(_explains_lost_witness(fault, name, last) for fault in failovers)
             case "no_loss":
                 return any(
                     fault.start - IN_FLIGHT <= last.end and last.start <= fault.settled + last.ttl
@@ -113,6 +111,18 @@ class Result:
         start, end = (self.start + view[name] / 1000 for name in ("from_ms", "until_ms"))
         ttl = self.report["ttl_ms"] / 1000
         return Hold(HOST, view["lock"], "", ttl, start, start, end=end, reason=view["ending"])
+
+
+def _explains_lost_witness(failover: Fault, name: str, hold: Hold) -> bool:
+    """Return whether a witness may have had a second holder before `verify` noticed its loss."""
+    is_unreplicated = failover.start - IN_FLIGHT <= hold.start <= failover.available + IN_FLIGHT
+    if name in UNATTENDED_WITNESSES and is_unreplicated:
+        return True
+
+    if served := failover.served_by_old_primary.get(HOST):
+        first, last = served
+        return first <= hold.end and hold.start <= last + IN_FLIGHT
+    return False
 
 
 def _was_away(hold: Hold, failovers: list[Fault]) -> bool:

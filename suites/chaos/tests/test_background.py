@@ -73,10 +73,17 @@ def test_a_loss_is_admitted_only_around_a_failover() -> None:
 
 
 def test_a_lost_witness_counts_as_an_overlap() -> None:
-    lost = finding("no_loss", hold(21, 29, "dropped", name="witness-3"))
+    lost = finding("no_loss", hold(21, 29, "dropped", name="witness-30"))
 
     assert admitted(LOSSY, lost, fault=FAILOVER) == [False]
     assert admitted(LOSSY, lost, fault=TWO_PRIMARIES) == [True]
+
+
+@pytest.mark.parametrize("name", ["witness-2", "witness-3"])
+def test_a_failover_may_lose_only_a_new_reservation(name: str) -> None:
+    losses = (finding("no_loss", hold(start, 29, "dropped", name)) for start in (18, 21, 26))
+
+    assert admitted(LOSSY, *losses) == [False, True, False]
 
 
 def test_a_lock_that_stays_taken_is_never_admitted() -> None:
