@@ -58,7 +58,7 @@ fn incomplete(server: &Server, lacks_channel: bool, lacks_run: bool) -> Finding 
 
     if lacks_channel {
         missing.push("PUBLISH on the channel for recoveries");
-        losses.push("a flush");
+        losses.push("a flush, if other users have that channel");
         let channels = format!("&{}*", escape_glob(server.space().prefix()));
         rules.extend(["+@pubsub".to_owned(), channels]);
     }
