@@ -300,6 +300,10 @@ impl Incident {
     /// Takes over the start and the counts of the incident that this one continues or repeats.
     fn continue_from(&mut self, earlier: &Incident) {
         if self.kind.is_instant() {
+            // A notice can report an ending after a later one was recorded.
+            if self.to < earlier.to {
+                self.text.clone_from(&earlier.text);
+            }
             self.from = self.from.min(earlier.from);
             self.to = self.to.max(earlier.to);
             self.times += earlier.times;
@@ -366,6 +370,18 @@ mod tests {
 
     fn secs(at: u64) -> Duration {
         Duration::from_secs(at)
+    }
+
+    #[test]
+    fn ending_that_is_reported_late_keeps_the_latest_text() {
+        let mut incidents = Incidents::default();
+
+        for since in [99, 98] {
+            incidents.record(secs(100), observed(IncidentKind::Revoked, "a", since));
+        }
+
+        let incident = incidents.sorted()[0];
+        assert_eq!((incident.times, &*incident.text), (2, "since 99s"));
     }
 
     #[test]

@@ -65,6 +65,8 @@ fn check_newcomer_keeps_lock(dir: &TestDir, url: &str, permits: usize) {
     browser.expect_in("#answer", &[answer]);
     for mut holder in named {
         assert_eq!(holder.wait().code(), Some(70));
+        // One event names only the last holder, and a poll cannot order two that end together.
+        browser.expect_in("#own-events .event", &["Revoked", "second"]);
     }
     let inspected = dir.output(&["inspect", "thumbs", "--url", url, "--json"]);
     let lock: Value = serde_json::from_slice(&inspected.stdout).unwrap();
