@@ -125,6 +125,7 @@ fn assert_survives_floods(store: StoreKind) {
         ..BURST
     };
     let others = Flood {
+        tasks: FLOOD_SIZE * shards,
         other_clients: 4,
         ..steady
     };
