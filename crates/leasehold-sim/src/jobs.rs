@@ -18,6 +18,7 @@ use crate::scenario::{
     Intervention, Job, JobEnd, LOCK_NAMES, LockKind, OperatorAction, Phase, Scenario, StoreKind,
     lock_name,
 };
+use crate::stores::failover;
 use crate::{calm, network, redis, stores};
 use futures_util::future::{Either, join_all, select};
 use leasehold::{Client, Durability, Error, Guard, Lock, Renewal};
@@ -149,6 +150,7 @@ async fn inject(fault: Fault) {
             redis::delete_lock(LOCK_NAMES[0]);
             history::record_data_loss(fault, now()..now());
         }
+        _ if network::store_kind() == StoreKind::Database => failover::inject(fault).await,
         _ => redis::inject(fault).await,
     }
 }
@@ -205,7 +207,8 @@ pub(crate) async fn connect(scenario: &Scenario, host: usize) -> Client {
     if scenario.store.has_replicas() && !should_wait {
         options.push("replicas=0");
     }
-    let can_recover = scenario.store.is_redis() && scenario.store != StoreKind::Redlock;
+    let can_recover = scenario.store.is_redis() && scenario.store != StoreKind::Redlock
+        || scenario.store == StoreKind::Database;
     if can_recover && (!scenario.has_recovery || has_bug(Control::NoRecovery)) {
         options.push("recovery=off");
     }

@@ -10,8 +10,8 @@
 use crate::executor::{self, START_TIME, now, sleep, sleep_until, with_random};
 use crate::fault::{Fault, FaultKind};
 use crate::history;
-use crate::scenario::Scenario;
-use crate::stores::{self, Store};
+use crate::scenario::{Scenario, StoreKind};
+use crate::stores::{self, Store, failover};
 use crate::writes::Writes;
 use leasehold::ClaimId;
 use leasehold::simulation::{Boxed, NetworkRequest, NetworkResponse};
@@ -170,6 +170,14 @@ pub(crate) fn delete_record(name: &str) {
     with(|network| network.store.delete_record(name));
 }
 
+pub(crate) fn store_kind() -> StoreKind {
+    with(|network| network.scenario.store)
+}
+
+pub(crate) fn change_servers(step: failover::Step) -> bool {
+    with(|network| network.store.change_servers(step))
+}
+
 pub(crate) fn connect_time() -> Duration {
     with(|network| network.round_trip() * network.scenario.handshake_rtts)
 }
@@ -259,6 +267,11 @@ pub(crate) fn send(
                 && let Some(served_at) = reserve_service_for(route, |store| store.cost(&request))
             {
                 sleep_until(served_at).await;
+            }
+            match with(|network| network.store.death_of(pool)) {
+                Some(FaultKind::PrimaryVanishes) => return pending().await,
+                Some(_) => return drop(sender.send(Err(io::ErrorKind::ConnectionAborted.into()))),
+                None => {}
             }
             let Some(mut response) = with(|network| network.execute(route, &request)) else {
                 return;

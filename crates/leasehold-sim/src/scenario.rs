@@ -42,7 +42,7 @@ pub struct Scenario {
     pub keeps_handles: bool,
     /// True if the URL of a store with replicas has `replicas=auto`.
     pub has_auto_replicas: bool,
-    /// False if the URL of Redis has `recovery=off`.
+    /// False if the URL of Redis or a database has `recovery=off`.
     pub has_recovery: bool,
     /// True if Redis evicts each lock before every command that names it.
     pub evicts_locks: bool,

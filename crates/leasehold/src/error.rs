@@ -81,7 +81,7 @@ pub enum ErrorCause {
     NoPermission,
     /// Redis has no password, and therefore accepts only local clients.
     ProtectedMode,
-    /// Redis is up, but grants nothing while holders restore their locks.
+    /// The store is up, but grants nothing while holders restore their locks.
     Recovering,
     /// The Redis server is a replica.
     Replica,

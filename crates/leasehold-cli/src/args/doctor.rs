@@ -51,7 +51,7 @@ Redlock server and every primary.
   Data loss: redis.recovery, redis.eviction, redis.persistence, redis.fsync, postgres.fsync,
       mysql.flush
   Failover: redis.replicas, redis.replicas.wait, redis.min_replicas, postgres.standby,
-      postgres.timeline, mysql.binlog, mysql.cluster
+      postgres.recovery, postgres.timeline, mysql.recovery, mysql.binlog, mysql.cluster
   Clocks: redis.clock, redis.replica_clocks, redis.clock_rate, objects.clock,
       objects.proxy_clock, kubernetes.proxy_clock
   Latency: redis.latency, redis.slow, postgres.latency, postgres.snapshot, mysql.latency,

@@ -11,6 +11,7 @@
 pub(crate) mod audit;
 mod data_loss;
 mod excuses;
+mod failovers;
 mod health;
 mod leases;
 mod limits;

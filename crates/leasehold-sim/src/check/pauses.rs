@@ -3,6 +3,7 @@
 //! After a restart, a flush or a failover, Redis grants nothing for a while. A holder that reaches
 //! it in that *pause* restores its lock, so the loss of data gives it no rival.
 
+use super::failovers::EXTENDED_PAUSE;
 use super::{Checker, Period, SECOND};
 use crate::fault::{Fault, FaultKind};
 use crate::history::{DataLoss, HoldRecord};
@@ -19,6 +20,10 @@ const SILENCE_TIMEOUT: Duration = Duration::from_millis(3100);
 impl Checker<'_> {
     /// True if a holder certainly reaches the server within the pause that follows this loss.
     pub(super) fn is_in_time(&self, hold: &HoldRecord, loss: &DataLoss) -> bool {
+        if self.scenario.store == StoreKind::Database {
+            return self.reaches_new_primary(hold, loss);
+        }
+
         let attempt = self.attempt(hold);
         let lost_at = loss.period.end;
 
@@ -60,7 +65,9 @@ impl Checker<'_> {
                 .iter()
                 .any(|fault| fault.from <= opened_at + SHORT_PAUSE);
             // Without a fault, the servers are only empty, and all clients answer the roll call.
-            let limit = if follows_fault {
+            let limit = if self.scenario.store == StoreKind::Database {
+                EXTENDED_PAUSE
+            } else if follows_fault {
                 LONG_PAUSE
             } else {
                 self.slack()

@@ -8,8 +8,11 @@
 //! tokens to `token_base`. One counter, `version`, numbers the writes of a whole database.
 
 use super::commits::PendingCommits;
+use super::failover::{self, Primaries, Step};
 use super::{DATABASE_URL, Store, Subscriber, Writes, lease_in_record, ok, subscription};
 use crate::executor::{self, START_TIME, now, sleep_until};
+use crate::fault::FaultKind;
+use crate::history;
 use crate::scenario::Scenario;
 use leasehold::simulation::{NetworkRequest, NetworkResponse, Row, RowOutcome, Statement};
 use leasehold::{ClaimId, Instant, ResourceName};
@@ -37,6 +40,9 @@ pub(super) struct Databases {
     flushes_rejections: bool,
     /// How long the last request waits for row locks and its commit.
     response_delay: Duration,
+    primaries: Primaries,
+    /// The subscriptions at primaries that have vanished, which neither deliver nor end.
+    silent_listeners: Vec<Subscriber>,
 }
 
 #[derive(Default)]
@@ -68,6 +74,8 @@ impl Databases {
             isolates_commits: scenario.isolates_commits,
             flushes_rejections: scenario.flushes_rejections,
             response_delay: Duration::ZERO,
+            primaries: Primaries::default(),
+            silent_listeners: Vec::new(),
         }
     }
 }
@@ -115,6 +123,15 @@ impl Store for Databases {
                 database
                     .rows
                     .retain(|name, row| !records.contains(&(name.clone(), row.version)));
+                Vec::new()
+            }
+            Statement::ReadServerRow => vec![Row {
+                name: self.primaries.identity.to_string(),
+                ..database.snapshot(ResourceName::reserved("server").as_str())
+            }],
+            Statement::RaiseAbove { token } => {
+                let raised = (token + 1).next_multiple_of(TOKENS_PER_WRITE);
+                database.version = database.version.max(raised);
                 Vec::new()
             }
             single => vec![database.execute(single)],
@@ -166,6 +183,51 @@ impl Store for Databases {
 
     fn keeps_order(&self) -> bool {
         true
+    }
+
+    fn change_servers(&mut self, step: Step) -> bool {
+        let database = self.by_url.entry(DATABASE_URL.to_owned()).or_default();
+        let primaries = &mut self.primaries;
+        match step {
+            Step::Promote => {
+                if let Some((mut rows, version)) = primaries.standby.take() {
+                    // The table and its first server row are older than any lag.
+                    let name = ResourceName::reserved("server");
+                    if let Some(row) = database.rows.remove(name.as_str()) {
+                        rows.entry(row.name.clone()).or_insert(row);
+                    }
+                    (database.rows, database.version) = (rows, version);
+                }
+                // A new connection raises the counter to the server's clock.
+                database.version = database
+                    .version
+                    .max(now_us() / TOKENS_PER_WRITE * TOKENS_PER_WRITE);
+                database.pending = PendingCommits::default();
+                primaries.identity += 1;
+            }
+            _ if primaries.is_down() => return false,
+            Step::StartLag => {
+                let data = || (database.rows.clone(), database.version);
+                primaries.standby.get_or_insert_with(data);
+            }
+            Step::EndLag => primaries.standby = None,
+            Step::Die(fault) => {
+                primaries.on_death(fault);
+                if primaries.standby.is_some() {
+                    history::record_data_loss(fault, fault.from..fault.until);
+                }
+
+                let listeners = std::mem::take(&mut database.listeners);
+                if fault.kind == FaultKind::PrimaryVanishes {
+                    self.silent_listeners.extend(listeners.into_values());
+                }
+            }
+        }
+        true
+    }
+
+    fn death_of(&mut self, pool: u64) -> Option<FaultKind> {
+        self.primaries.death_of(pool)
     }
 
     fn lease_end(&self, name: &str, claim: ClaimId) -> Option<Duration> {
@@ -453,6 +515,9 @@ impl Database {
             time_base,
             ..row
         };
+        if row.name == ResourceName::reserved("server").as_str() {
+            failover::record_pause(&row.text, Duration::from_micros(age_us(&row)));
+        }
         self.rows.insert(row.name.clone(), row);
     }
 }

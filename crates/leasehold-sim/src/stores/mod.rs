@@ -4,9 +4,11 @@ mod bucket;
 mod commits;
 mod database;
 mod etcd;
+pub(crate) mod failover;
 mod kubernetes;
 
 use crate::executor::{START_TIME, now};
+use crate::fault::FaultKind;
 use crate::scenario::{Scenario, StoreKind};
 use crate::writes::Writes;
 use chrono::{DateTime, Utc};
@@ -55,6 +57,16 @@ pub(crate) trait Store {
     /// True if the requests of one connection cannot overtake each other.
     fn keeps_order(&self) -> bool {
         false
+    }
+
+    /// Applies a step of a failover. Returns false if the servers are in no state for it.
+    fn change_servers(&mut self, _: failover::Step) -> bool {
+        false
+    }
+
+    /// How the server of a connection has died, if it has.
+    fn death_of(&mut self, _pool: u64) -> Option<FaultKind> {
+        None
     }
 
     /// When a claim's lease expires. `None` if the claim holds no lock, or the store has no clock.

@@ -240,6 +240,7 @@ impl ClientBuilder {
             events: router.event_sender().with_read_only(self.read_only),
             labels: router.labels.clone(),
             first_pause: self.first_pause,
+            is_in_fallback: false,
         };
         let client_id = context.client;
 

@@ -8,20 +8,24 @@ use crate::engine::{Context, Engine, Event};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
 use crate::engines::record::store::{
-    Change, EditSupport, Page, PageRequest, RecordStore, Scheduler, StoreProperties, Stored, Write,
+    Change, EditSupport, Page, PageRequest, RecordStore, RecoveryStore, Scheduler, StoreProperties,
+    Stored, Write,
 };
 use crate::engines::record::support::batch::{BatchDatabase, BatchError, Batcher};
 use crate::engines::record::support::batch_statement::{self as batch, StatementKind};
 use crate::engines::record::support::link::{IoTask, Link, Opener};
+use crate::engines::record::support::monitor::{RecoverableDatabase, first_write};
 use crate::error::{Error, ErrorCause};
 use crate::runtime::hooks::{NetworkResponse, SimulatedPool};
 use async_trait::async_trait;
+use futures_util::future::{Either, select};
 use leasehold_core::hand_off::HandOff;
 use leasehold_core::table::{Edit, EditAction, LineEdit};
 use leasehold_core::{Instant, LeaseTerms, ReqNo, ResourceName};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::future::pending;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -58,6 +62,11 @@ pub enum Statement {
     },
     Load {
         name: String,
+    },
+    /// Returns the server row, with the server's identity as its name.
+    ReadServerRow,
+    RaiseAbove {
+        token: u64,
     },
     /// Returns one row for each of its statements.
     Batch(Vec<Statement>),
@@ -160,9 +169,11 @@ pub struct Row {
     pub outcome: RowOutcome,
 }
 
-/// Connects to `simulated://NAME`.
+/// Connects to `simulated://NAME`, which `?recovery=off` may follow.
 pub(crate) async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engine>, Error> {
-    let claims = Claims::new(context.events.clone(), &context.runtime);
+    let without_recovery = url.strip_suffix("?recovery=off");
+    let claims = Claims::with_recovery(&context, without_recovery.is_none());
+    let url = without_recovery.unwrap_or(url);
     let opener = |listener| {
         Arc::new(SimulatedOpener {
             url: url.into(),
@@ -180,11 +191,8 @@ pub(crate) async fn connect(url: &str, context: Context) -> Result<Arc<dyn Engin
     );
     batcher.link().session().await?;
 
-    Ok(RecordEngine::start(
-        SimulatedDatabase { batcher },
-        &context,
-        claims,
-    ))
+    let store = SimulatedDatabase { batcher };
+    Ok(RecordEngine::start_after_pause(store, &context, claims).await)
 }
 
 struct SimulatedOpener {
@@ -211,6 +219,9 @@ impl Opener for SimulatedOpener {
             .ok()
             .filter(|response| response.status == 200);
         let response = response.ok_or_else(|| Error::unavailable("the connection was refused"))?;
+        if self.claims.recovery.is_enabled {
+            self.join_recovery(pool).await?;
+        }
 
         let Some(mut stream) = response.stream else {
             return Ok((pool, Box::pin(pending())));
@@ -246,15 +257,31 @@ impl SimulatedOpener {
         link: &Link<SimulatedPool>,
         statement: Statement,
     ) -> Result<Vec<Row>, Error> {
-        let response = self.send(*link.session().await?, &statement).await;
+        let rows = self.query_on(*link.session().await?, statement).await;
+        if rows.as_ref().is_err_and(is_from_dead_server) {
+            link.reconnect();
+        }
+        rows
+    }
+
+    async fn query_on(&self, pool: SimulatedPool, statement: Statement) -> Result<Vec<Row>, Error> {
+        // A request ends with its connection, which is closed when the client finds a new server.
+        let sending = pin!(self.send(pool, &statement));
+        let moved = pin!(self.claims.recovery.moved.notified());
+        let Either::Left((response, _)) = select(sending, moved).await else {
+            return Err(lost_error());
+        };
+
+        let response = match response {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {
+                return Err(lost_error().caused_by(error));
+            }
+            response => response,
+        };
         let rows = response
             .ok()
             .and_then(|response| serde_json::from_slice(&response.body).ok());
-        let rows: Vec<Row> = rows.ok_or_else(|| {
-            Error::unavailable("the connection was lost")
-                .with_cause(ErrorCause::Disconnected)
-                .with_unknown_outcome()
-        })?;
+        let rows: Vec<Row> = rows.ok_or_else(lost_error)?;
 
         if rows.iter().any(|row| row.outcome == RowOutcome::TimedOut) {
             return Err(Error::unavailable(
@@ -262,6 +289,46 @@ impl SimulatedOpener {
             ));
         }
         Ok(rows)
+    }
+}
+
+impl SimulatedOpener {
+    async fn join_recovery(&self, pool: SimulatedPool) -> Result<(), Error> {
+        let (identity, mut stored) = self.identify(pool).await?;
+        if let Some(write) = first_write(&self.claims, &identity, &stored) {
+            self.query_on(pool, to_serializable(&write)).await?;
+            (_, stored) = self.identify(pool).await?;
+        }
+        self.claims.on_connect(&identity, &stored)
+    }
+
+    /// Returns the server's identity, and the server row.
+    async fn identify(&self, pool: SimulatedPool) -> Result<(String, Stored), Error> {
+        let row = self
+            .query_on(pool, Statement::ReadServerRow)
+            .await?
+            .remove(0);
+        Ok((row.name.clone(), to_stored(row)))
+    }
+}
+
+impl RecoverableDatabase for SimulatedOpener {
+    async fn read_server_row(&self, pool: &SimulatedPool) -> Result<Option<Stored>, Error> {
+        match self.identify(*pool).await {
+            Err(error) if is_from_dead_server(&error) => Ok(None),
+            identified => Ok(Some(identified?.1)),
+        }
+    }
+
+    async fn identify_primary(self: &Arc<Self>) -> Option<String> {
+        let pool = SimulatedPool::new()?;
+        self.query_on(pool, Statement::Connect).await.ok()?;
+        Some(self.identify(pool).await.ok()?.0)
+    }
+
+    async fn raise_counter_above(&self, pool: &SimulatedPool, token: u64) -> Result<(), Error> {
+        let raise = Statement::RaiseAbove { token };
+        self.query_on(*pool, raise).await.map(drop)
     }
 }
 
@@ -305,6 +372,17 @@ impl BatchDatabase for SimulatedOpener {
             .map(to_write)
             .collect())
     }
+}
+
+fn lost_error() -> Error {
+    Error::unavailable("the connection was lost")
+        .with_cause(ErrorCause::Disconnected)
+        .with_unknown_outcome()
+}
+
+/// Any other error loses only one request, and the simulated connection stays usable.
+fn is_from_dead_server(error: &Error) -> bool {
+    std::error::Error::source(error).is_some()
 }
 
 fn to_serializable(statement: &batch::Statement) -> Statement {
@@ -416,6 +494,10 @@ impl RecordStore for SimulatedDatabase {
 
     fn scheduler(&self) -> Option<&dyn Scheduler> {
         Some(&self.batcher.scheduler)
+    }
+
+    fn recovery(&self) -> Option<&dyn RecoveryStore> {
+        Some(&self.batcher)
     }
 
     async fn create(&self, name: &ResourceName, text: &str, entry: &str) -> Result<Write, Error> {

@@ -39,8 +39,10 @@ impl Url {
         let mut url = self.with_parts(None, &tail[start..]);
 
         // Clients with and without `replicas` or `recovery` share their locks.
-        let is_protection =
-            |option: &UrlOption| self.scheme.is_redis() && option.is_any(&["replicas", "recovery"]);
+        let is_protection = |option: &UrlOption| match self.scheme {
+            Scheme::Postgres | Scheme::MySql => option.is_any(&["recovery"]),
+            scheme => scheme.is_redis() && option.is_any(&["replicas", "recovery"]),
+        };
         url.options
             .retain(|it| !it.is_secret() && !is_omitted_tls_option(it) && !is_protection(it));
         url.with_defaults().text()

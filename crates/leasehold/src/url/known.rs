@@ -100,14 +100,15 @@ const TLS_FILES: [&str; 3] = ["ca", "cert", "key"];
 #[rustfmt::skip]
 const POSTGRES_SETTINGS: &[&str] = &[
     "channel_binding", "dbname", "host", "hostaddr", "load_balance_hosts", "lock_schema",
-    "passfile", "password", "port", "schema", "ssl", "sslaccept", "sslcert", "sslkey", "sslmode",
-    "sslnegotiation", "sslrootcert", "tls", "user",
+    "passfile", "password", "port", "recovery", "schema", "ssl", "sslaccept", "sslcert", "sslkey",
+    "sslmode", "sslnegotiation", "sslrootcert", "tls", "user",
 ];
 
 /// MySQL's driver reads all other options.
 #[rustfmt::skip]
 const MYSQL_SETTINGS: &[&str] = &[
-    "ssl", "sslaccept", "ssl-ca", "ssl-cert", "ssl-key", "ssl-mode", "tls", "unix_socket",
+    "recovery", "ssl", "sslaccept", "ssl-ca", "ssl-cert", "ssl-key", "ssl-mode", "tls",
+    "unix_socket",
 ];
 
 /// The options of the stores that take a password, except for those that only tune a connection.

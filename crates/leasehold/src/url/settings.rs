@@ -206,6 +206,16 @@ impl<'a> Settings<'a> {
         }
     }
 
+    /// False for `recovery=off`.
+    pub(crate) fn wants_recovery(&self) -> Result<bool, Error> {
+        let text = self.get("recovery").unwrap_or("on");
+        match &*text.trim_matches([' ', '"', '\'']).to_ascii_lowercase() {
+            "on" | "true" | "1" => Ok(true),
+            "off" | "false" | "0" => Ok(false),
+            _ => Err(self.invalid("recovery", "on or off")),
+        }
+    }
+
     /// Returns the error for an invalid value of the option `name`.
     pub(crate) fn invalid(&self, name: &str, expected: &str) -> Error {
         let value = self.get(name).unwrap_or_default();

@@ -190,7 +190,8 @@ async fn mysql_batches_fit_max_allowed_packet() {
         }
     }
     until("a lock is not released", async || {
-        database.query("SELECT COUNT(*) FROM {table} WHERE body <> ''") == ["0"]
+        let sql = "SELECT COUNT(*) FROM {table} WHERE body <> '' AND name NOT LIKE '_server'";
+        database.query(sql) == ["0"]
     })
     .await;
 

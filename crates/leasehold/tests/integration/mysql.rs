@@ -207,13 +207,14 @@ async fn stalled_commit_leaves_no_lock_behind() {
 #[tokio::test]
 async fn record_of_newer_version_is_not_modified() {
     let server = start_server();
-    let write =
-        |text: &str| drop(server.query(&format!("UPDATE app.leasehold_lock SET body = '{text}'")));
-    let read = || {
-        server
-            .query("SELECT TRIM(TRAILING '\n' FROM body) FROM app.leasehold_lock")
-            .join("\n")
+    let lock_row = "WHERE name NOT LIKE '_server'";
+    let write = |text: &str| {
+        server.query(&format!(
+            "UPDATE app.leasehold_lock SET body = '{text}' {lock_row}"
+        ));
     };
+    let select = format!("SELECT TRIM(TRAILING '\n' FROM body) FROM app.leasehold_lock {lock_row}");
+    let read = || server.query(&select).join("\n");
     scenarios::keep_newer_record(&server.url("app"), write, read).await;
 }
 

@@ -217,9 +217,14 @@ async fn unresponsive_host_does_not_delay_others() {
 #[tokio::test]
 async fn record_of_newer_version_is_not_modified() {
     let server = PostgresServer::start();
-    let write =
-        |text: &str| drop(server.query(&format!("UPDATE leasehold.lock SET body = '{text}'")));
-    let read = || server.query("SELECT body FROM leasehold.lock").join("\n");
+    let lock_row = "WHERE name NOT LIKE '_server'";
+    let write = |text: &str| {
+        server.query(&format!(
+            "UPDATE leasehold.lock SET body = '{text}' {lock_row}"
+        ));
+    };
+    let select = format!("SELECT body FROM leasehold.lock {lock_row}");
+    let read = || server.query(&select).join("\n");
     scenarios::keep_newer_record(&server.url(), write, read).await;
 }
 

@@ -12,6 +12,13 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 const RESET_SEQUENCE: &str = "TRUNCATE leasehold.lock; SELECT setval('leasehold.version', 1)";
 
+/// A holder that finds its table emptied would open a recovery, which also raises the counter.
+async fn connect_without_recovery(url: &str) -> Client {
+    Client::connect(&format!("{url}?recovery=off"))
+        .await
+        .unwrap()
+}
+
 fn start_mysql(options: &[&str]) -> MysqlServer {
     let server = MysqlServer::start_with(options);
     server.query("CREATE DATABASE leasehold");
@@ -29,7 +36,7 @@ async fn next_token(client: &Client) -> u64 {
 }
 
 async fn assert_tokens_increase(url: &str, restore: impl Fn()) {
-    let client = Client::connect(url).await.unwrap();
+    let client = connect_without_recovery(url).await;
 
     // A cooldown after the discarded grant would outlast the timeout.
     let before = next_token(&client).await;
@@ -98,7 +105,7 @@ async fn postgres_waiter_discards_a_notified_low_token() {
 #[tokio::test]
 async fn postgres_with_a_clock_behind_grants_no_lower_token() {
     let server = PostgresServer::start();
-    let client = Client::connect(&server.url()).await.unwrap();
+    let client = connect_without_recovery(&server.url()).await;
     server.query(
         "SELECT setval('leasehold.version', last_value + 86400000000) FROM leasehold.version",
     );

@@ -61,6 +61,27 @@ fn unsafe_postgres_settings_are_reported() {
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+fn database_without_recovery_is_noted() {
+    let dir = TestDir::new();
+    let postgres = PostgresServer::start();
+    let mysql = MysqlServer::start();
+    mysql.query("CREATE DATABASE leasehold");
+    let severity = |url: &str, id| run_doctor(&dir, url).severity(id).to_owned();
+
+    for (url, id) in [
+        (postgres.url(), "postgres.recovery"),
+        (mysql.url("leasehold"), "mysql.recovery"),
+    ] {
+        assert_eq!(severity(&url, id), "ok");
+        assert_eq!(severity(&(url + "?recovery=off"), id), "note");
+    }
+
+    mysql.query("SET GLOBAL auto_increment_increment = 2");
+    assert_eq!(severity(&mysql.url("leasehold"), "mysql.recovery"), "note");
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
 fn old_snapshot_is_reported_only_with_many_dead_rows() {
     let dir = TestDir::new();
     let server = PostgresServer::start();
@@ -143,10 +164,11 @@ fn postgres_without_timeline_is_noted_and_works_as_fallback() {
          DROP SCHEMA leasehold CASCADE",
     );
     let url = server.url().replace("postgres@", "app@");
-    assert_eq!(
-        run_doctor(&env.dir, &url).severity("postgres.timeline"),
-        "note"
-    );
+    let report = run_doctor(&env.dir, &url);
+    assert_eq!(report.severity("postgres.timeline"), "note");
+    assert_eq!(report.severity("postgres.recovery"), "note");
+    let output = env.dir.output(&["run", "a", "--url", &url, "--", "true"]);
+    assert_eq!(code(&output), 0, "{output:?}");
 
     let args = [
         "run",

@@ -145,7 +145,7 @@ async fn run_writes(
 
     let is_guarded = guard.is_some();
     let mut script = Vec::from_iter(guard);
-    script.extend(put::script(writes, texts));
+    script.extend(put::script(writes, texts, &session.settings));
     let read_index = script.len();
     script.extend([read.to_owned(), put::READ_LOG.to_owned()]);
 

@@ -22,6 +22,8 @@ pub(super) struct Target {
     pub(super) options: Opts,
     /// True if the client falls back to plain text when the server has no usable TLS.
     pub(super) prefers_tls: bool,
+    /// False for `recovery=off`.
+    pub(super) wants_recovery: bool,
     /// The server's address, for messages.
     pub(super) endpoint: String,
     /// Replaces the user and the password for each new connection.
@@ -110,6 +112,7 @@ impl Target {
         Ok(Target {
             options,
             prefers_tls,
+            wants_recovery: settings.wants_recovery()?,
             endpoint,
             credentials: CredentialSource::default(),
             #[cfg(feature = "tls")]

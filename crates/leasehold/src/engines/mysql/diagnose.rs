@@ -4,9 +4,10 @@ use super::config::Target;
 use super::opener::MysqlOpener;
 use super::products::{self, COUNTER_REMEDY, COUNTER_RISK};
 use super::settings::{AUTOINC_REMEDY, AUTOINC_RISK, ServerSettings};
-use super::{NAME, database, errors};
+use super::{NAME, database, errors, recovery};
 use crate::engine::EventSender;
 use crate::engines::record::claims::Claims;
+use crate::engines::record::support::recovery_finding::check_recovery;
 use crate::error::Error;
 use crate::finding::Finding;
 use crate::net::dial;
@@ -66,7 +67,7 @@ pub(crate) async fn diagnose(url: &Url, runtime: &Runtime) -> Result<Vec<Finding
         Finding::ok("mysql.flush", "locks survive a crash of the server", "innodb_flush_log_at_trx_commit = 1")
     } else {
         Finding::danger("mysql.flush", "a crash of the server may lose locks", format!("innodb_flush_log_at_trx_commit = {flush}"))
-            .means("After a crash two processes can hold the same lock, until the first one renews its lease.")
+            .means("After a crash two processes can hold the same lock, unless its holder restores it in time (see mysql.recovery). No holder restores a reservation or a cooldown.")
             .costs(FLUSH_COST)
             .remedy("mysql -e 'SET GLOBAL innodb_flush_log_at_trx_commit = 1'")
     });
@@ -83,6 +84,21 @@ pub(crate) async fn diagnose(url: &Url, runtime: &Runtime) -> Result<Vec<Finding
             .remedy("mysql -e 'SET GLOBAL sync_binlog = 1'"),
         );
     }
+
+    let obstacle = if !server.has_one_counter {
+        Some(
+            "the server may be one of several writers, as with Galera or an auto_increment_increment above 1",
+        )
+    } else {
+        value("identity")
+            .is_empty()
+            .then_some("the server does not report its ID")
+    };
+    findings.push(check_recovery(
+        "mysql.recovery",
+        opener.target.wants_recovery,
+        obstacle,
+    ));
 
     if value("wsrep_on") == "ON" {
         let nodes = dial::with_stall_timeout(runtime, QUERY_TIMEOUT, count_nodes(&opener)).await;
@@ -222,12 +238,15 @@ async fn read_settings(
     let setup_sql = opener.setup_sql(&settings);
     let to_error = |error| errors::statement_error(error, &setup_sql);
 
-    let rows: Vec<(String, String)> = conn
+    let mut rows: Vec<(String, String)> = conn
         .query(format!(
             "SHOW VARIABLES WHERE variable_name IN ({VARIABLES})"
         ))
         .await
         .map_err(to_error)?;
+    let identity = recovery::read_identity(&mut conn).await;
+    rows.extend(identity.map(|identity| ("identity".to_owned(), identity)));
+
     Ok((
         settings,
         rows.into_iter().collect(),

@@ -22,7 +22,8 @@ use std::sync::LazyLock;
 /// `put_batch.sql` for one row, with the parameters of [`parameters`].
 static SQL: LazyLock<String> = LazyLock::new(|| {
     // This row does the work of `begin_batch.sql`.
-    let time_base = format!("IF({WRITABLE}, COALESCE(?, {NOW}), NULL)");
+    let may_write = format!("{WRITABLE} AND COALESCE(@@global.server_id = ?, TRUE)");
+    let time_base = format!("IF({may_write}, COALESCE(?, {NOW}), NULL)");
     let row = format!("(?, NULL, {time_base} + LENGTH(@leasehold_log := ''), CAST(? AS BINARY))");
 
     let may_swap = format!("version = ? AND {NOW} - time_base < ?");
@@ -48,7 +49,7 @@ static SQL: LazyLock<String> = LazyLock::new(|| {
 /// Prepares the statement, and tries it. A proxy may reject it, or drop the row that it returns.
 pub(super) async fn is_supported(conn: &mut Conn, probe: &Statement) -> Result<bool, MyError> {
     match conn
-        .exec_first::<Row, _, _>(SQL.as_str(), parameters(probe))
+        .exec_first::<Row, _, _>(SQL.as_str(), parameters(probe, None))
         .await
     {
         Ok(row) => Ok(row.is_some_and(|row| parse_row(&row).is_ok())),
@@ -63,7 +64,8 @@ pub(super) async fn execute(
     write: &Statement,
     claims: &Claims,
 ) -> Result<Write, Error> {
-    let rows = session.run(&SQL, parameters(write)).await?.rows;
+    let values = parameters(write, session.settings.server_id);
+    let rows = session.run(&SQL, values).await?.rows;
     let outcome = read_outcome(session, write, rows.first()).await;
 
     Ok(outcome
@@ -73,7 +75,7 @@ pub(super) async fn execute(
 }
 
 /// Returns the values for the placeholders of `put_batch.sql`, in their order there.
-fn parameters(write: &Statement) -> Vec<Value> {
+fn parameters(write: &Statement, server_id: Option<u64>) -> Vec<Value> {
     let is_create = write.kind == StatementKind::Create;
     let (inserted, replacement) = if is_create {
         (write.text.as_str(), None)
@@ -83,6 +85,7 @@ fn parameters(write: &Statement) -> Vec<Value> {
 
     let row = [
         write.name.as_str().into(),
+        server_id.into(),
         write.time_base_micros().map(u64::cast_signed).into(),
         inserted.into(),
     ];

@@ -5,7 +5,7 @@ use super::put::{self, Texts};
 use super::quit::QuitOnDrop;
 use super::session::{IDLE_TIMEOUT, Session};
 use super::settings::ServerSettings;
-use super::{CLEAR, FLOOR, NOW, SCHEMA, TOKENS_PER_WRITE, floor_name};
+use super::{CLEAR, FLOOR, NOW, SCHEMA, TOKENS_PER_WRITE, fill_floor_sql, floor_name};
 use super::{database, error_codes, errors, literals, login, lone_write};
 use crate::engines::record::claims::Claims;
 use crate::engines::record::store::Change;
@@ -17,6 +17,7 @@ use crate::runtime::{Runtime, Unpoisoned};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error as MyError, Row, from_row_opt};
 use std::io::ErrorKind as IoErrorKind;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -84,22 +85,11 @@ impl MysqlOpener {
 
     /// Connects to the host's first address that responds and accepts writes.
     pub(super) async fn connect(&self) -> Result<(QuitOnDrop, ServerSettings), Error> {
-        let options = &self.target.current_options().await;
         let endpoint = &self.target.endpoint;
-        let addresses =
-            dial::resolve(&self.runtime, options.ip_or_hostname(), options.tcp_port()).await;
-        let addresses = addresses.map_err(|error| dial::connect_error(endpoint, error))?;
-
-        let attempts = addresses.into_iter().map(|address| async move {
-            let to_error = |error| errors::connect_error(error, &self.target);
-            let connected = login::connect(&self.target, options, address).await;
-            let mut conn = QuitOnDrop::new(connected.map_err(to_error)?);
-            #[cfg(target_os = "linux")]
-            super::socket::limit_retransmissions(&conn, address);
-
+        let connect = |mut conn: QuitOnDrop, address| async move {
             let mut settings = ServerSettings::read(&mut conn, address)
                 .await
-                .map_err(to_error)?;
+                .map_err(|error| errors::connect_error(error, &self.target))?;
             if !settings.is_writable {
                 return Err(error_codes::read_only_error(endpoint));
             }
@@ -107,6 +97,30 @@ impl MysqlOpener {
             let prepared = self.prepare(&mut conn, &mut settings).await;
             prepared.map_err(|error| error.with_server(endpoint))?;
             Ok((conn, settings))
+        };
+        self.try_addresses(connect).await
+    }
+
+    /// Logs in at the host's addresses, until `use_connection` succeeds for one.
+    pub(super) async fn try_addresses<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        use_connection: impl Fn(QuitOnDrop, SocketAddr) -> F,
+    ) -> Result<T, Error> {
+        let options = &self.target.current_options().await;
+        let endpoint = &self.target.endpoint;
+        let addresses =
+            dial::resolve(&self.runtime, options.ip_or_hostname(), options.tcp_port()).await;
+        let addresses = addresses.map_err(|error| dial::connect_error(endpoint, error))?;
+
+        let use_connection = &use_connection;
+        let attempts = addresses.into_iter().map(|address| async move {
+            let connected = login::connect(&self.target, options, address).await;
+            let conn = connected.map_err(|error| errors::connect_error(error, &self.target))?;
+            let conn = QuitOnDrop::new(conn);
+            #[cfg(target_os = "linux")]
+            super::socket::limit_retransmissions(&conn, address);
+
+            use_connection(conn, address).await
         });
 
         let connected = dial::first_success(&self.runtime, attempts).await;
@@ -150,11 +164,10 @@ impl MysqlOpener {
         };
 
         let message = "this server's auto-increment numbers are unsuitable for tokens; MariaDB and PostgreSQL work";
-        if is_supported.map_err(to_error)? {
-            Ok(())
-        } else {
-            Err(Error::unsupported(message))
+        if !is_supported.map_err(to_error)? {
+            return Err(Error::unsupported(message));
         }
+        self.join_recovery(conn, settings).await
     }
 
     async fn create_table(&self, conn: &mut Conn) -> Result<(), MyError> {
@@ -187,24 +200,28 @@ impl MysqlOpener {
         conn.exec_drop(FLOOR.replace("{now}", NOW), (name,)).await?;
 
         let create = Statement::create(&reserved, "1", "");
-        let mut version = write_and_verify(conn, &create).await?;
+        let mut version = write_and_verify(conn, settings, &create).await?;
         if let Some(created) = version {
             let swap = Statement::swap(&reserved, Change::new(created, "2"));
-            version = write_and_verify(conn, &swap).await?;
+            version = write_and_verify(conn, settings, &swap).await?;
         }
 
         if settings.returns_writes {
             settings.returns_writes = lone_write::is_supported(conn, &create).await?;
         }
 
-        conn.exec_drop(CLEAR, (name,)).await?;
+        conn.query_drop(fill_floor_sql(CLEAR, &reserved)).await?;
         Ok(version.is_some())
     }
 }
 
 /// Executes a write. Returns its version, if that has increased and the server reports it correctly.
-async fn write_and_verify(conn: &mut Conn, write: &Statement) -> Result<Option<u64>, MyError> {
-    for sql in put::script(&[write], Texts::Inline) {
+async fn write_and_verify(
+    conn: &mut Conn,
+    settings: &ServerSettings,
+    write: &Statement,
+) -> Result<Option<u64>, MyError> {
+    for sql in put::script(&[write], Texts::Inline, settings) {
         conn.query_drop(sql).await?;
     }
 

@@ -15,7 +15,8 @@
 //! aborting, or one busy lock could starve the renewals that share its batches.
 
 use super::literals::{fill, literal, name_list};
-use super::{NOW, TOKENS_PER_WRITE, WRITABLE};
+use super::settings::ServerSettings;
+use super::{NOW, TOKENS_PER_WRITE};
 use crate::engines::record::store::Change;
 use crate::engines::record::support::batch_statement::{Statement, StatementKind};
 use rustc_hash::FxHashMap;
@@ -55,14 +56,18 @@ impl Texts {
 }
 
 /// Returns the statements that execute `writes` in one commit.
-pub(super) fn script(writes: &[&Statement], texts: Texts) -> [String; 2] {
-    [begin_sql(), put_sql(writes, texts)]
+pub(super) fn script(
+    writes: &[&Statement],
+    texts: Texts,
+    settings: &ServerSettings,
+) -> [String; 2] {
+    [begin_sql(settings), put_sql(writes, texts)]
 }
 
-pub(super) fn begin_sql() -> String {
+pub(super) fn begin_sql(settings: &ServerSettings) -> String {
     fill(
         include_str!("sql/begin_batch.sql"),
-        &[("{writable}", WRITABLE), ("{now}", NOW)],
+        &[("{writable}", &settings.may_write()), ("{now}", NOW)],
     )
 }
 

@@ -15,7 +15,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OnceCell, mpsc, oneshot};
 
 /// The server closes a session that is idle this long, such as one left behind by a partition.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
@@ -32,6 +32,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
 /// A handle to a connection.
 pub(super) struct Session {
     pub(super) settings: ServerSettings,
+    /// Whether the user has an hourly quota of statements. Only a client with a long hold asks.
+    pub(super) has_quota: OnceCell<bool>,
     requests: mpsc::UnboundedSender<Request>,
     queries_sent: AtomicU64,
     /// When the server last responded, by a clock that counts suspend. It is in the far future while
@@ -111,6 +113,7 @@ impl Session {
         (
             Session {
                 settings,
+                has_quota: OnceCell::new(),
                 requests,
                 queries_sent: AtomicU64::new(0),
                 last_used,

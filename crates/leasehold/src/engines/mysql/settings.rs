@@ -37,6 +37,8 @@ pub(super) struct ServerSettings {
     pub(super) has_counter_per_server: bool,
     /// True if a later write certainly draws a higher version, whichever client makes it.
     pub(super) has_one_counter: bool,
+    /// The server's `server_id`, if this connection takes part in recoveries.
+    pub(super) server_id: Option<u64>,
 }
 
 impl ServerSettings {
@@ -74,7 +76,17 @@ impl ServerSettings {
             skips_locked_rows: skips_locked_rows(conn).await?,
             has_counter_per_server,
             has_one_counter,
+            server_id: None,
         })
+    }
+
+    /// Returns the condition of each write. A proxy may keep a connection open when it changes its
+    /// server, and a new server must first have its recovery.
+    pub(super) fn may_write(&self) -> String {
+        match self.server_id {
+            Some(id) => format!("{WRITABLE} AND @@global.server_id = {id}"),
+            None => WRITABLE.to_owned(),
+        }
     }
 
     /// The warnings for a client that takes locks on this server.

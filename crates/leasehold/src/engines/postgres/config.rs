@@ -24,6 +24,8 @@ pub(super) struct Target {
     pub(super) sql: Sql,
     /// True if the URL sets `lock_schema`, an option that no other program uses.
     pub(super) has_lock_schema: bool,
+    /// False for `recovery=off`.
+    pub(super) wants_recovery: bool,
     /// Replaces the user and the password for each new connection.
     pub(super) credentials: CredentialSource,
     /// Used only if no other source has a password.
@@ -120,6 +122,7 @@ impl Target {
             hosts,
             sql,
             has_lock_schema: settings.get("lock_schema").is_some(),
+            wants_recovery: settings.wants_recovery()?,
             credentials: CredentialSource::default(),
             password_file,
             #[cfg(feature = "tls")]

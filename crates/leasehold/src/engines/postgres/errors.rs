@@ -4,7 +4,7 @@ use super::config::{Host, with_env_hint};
 use super::error_codes;
 use super::products::{short_version, unsupported_product};
 use super::session::Session;
-use super::sql::Sql;
+use super::sql::{OTHER_SERVER, Sql};
 use crate::error::{Error, ErrorCause};
 use crate::net::dial;
 #[cfg(feature = "tls")]
@@ -115,6 +115,15 @@ pub(super) fn is_cancelled_commit(notice: &DbError) -> bool {
 /// those needs a write of its own, whose confirmation also covers earlier ones.
 pub(super) fn cancelled_commit_error() -> Error {
     Error::unavailable("the wait for the synchronous standby was cancelled").with_unknown_outcome()
+}
+
+/// True if a write has failed the check of [`Sql::require_identity`]. The server's message quotes
+/// the text that it could not convert, in every language.
+pub(super) fn is_from_other_server(error: &PgError) -> bool {
+    error.as_db_error().is_some_and(|response| {
+        *response.code() == SqlState::INVALID_TEXT_REPRESENTATION
+            && response.message().contains(OTHER_SERVER)
+    })
 }
 
 pub(super) fn is_missing_table(error: &PgError) -> bool {

@@ -16,6 +16,7 @@ mod opener;
 mod pgpass;
 mod products;
 mod publications;
+mod recovery;
 mod session;
 mod sql;
 mod statements;
@@ -28,7 +29,8 @@ use crate::engine::{Context, Engine};
 use crate::engines::record::RecordEngine;
 use crate::engines::record::claims::Claims;
 use crate::engines::record::store::{
-    Change, EditSupport, Page, PageRequest, RecordStore, Scheduler, StoreProperties, Stored, Write,
+    Change, EditSupport, Page, PageRequest, RecordStore, RecoveryStore, Scheduler, StoreProperties,
+    Stored, Write,
 };
 use crate::engines::record::support::batch::{Batcher, MAX_BATCH_SIZE};
 use crate::engines::record::support::batch_statement::Statement;
@@ -65,7 +67,7 @@ pub(crate) async fn connect(
     context: Context,
 ) -> Result<Arc<dyn Engine>, Error> {
     let (store, claims) = open_store(url, credentials, &context).await?;
-    Ok(RecordEngine::start(store, &context, claims))
+    Ok(RecordEngine::start_after_pause(store, &context, claims).await)
 }
 
 async fn open_store(
@@ -77,7 +79,7 @@ async fn open_store(
     target.credentials = credentials;
     let target = Arc::new(target);
 
-    let claims = Claims::new(context.events.clone(), &context.runtime);
+    let claims = Claims::with_recovery(context, target.wants_recovery);
     let is_direct = Arc::new(AtomicBool::new(false));
     let cancelled_commits = Arc::new(AtomicU64::new(0));
     let opener = |listens| {
@@ -215,6 +217,10 @@ impl RecordStore for Postgres {
 
     fn scheduler(&self) -> Option<&dyn Scheduler> {
         Some(&self.batcher.scheduler)
+    }
+
+    fn recovery(&self) -> Option<&dyn RecoveryStore> {
+        Some(&self.batcher)
     }
 
     async fn create(&self, name: &ResourceName, text: &str, entry: &str) -> Result<Write, Error> {

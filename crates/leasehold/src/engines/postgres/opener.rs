@@ -348,11 +348,13 @@ impl PgOpener {
             self.prepare_tables(&session).await?;
         }
 
-        let rows = session.query(include_str!("sql/is_direct.sql"), &[]).await;
-        let rows = rows.map_err(|error| errors::setup_error(error, &session))?;
-        let row = statements::only_row(&rows)?;
-        let is_direct = row.try_get::<_, Option<bool>>(0).map_err(column_error)? == Some(true);
-        let schemas: Option<String> = row.try_get(1).map_err(column_error)?;
+        let row = match self.join_recovery(&mut session).await? {
+            Some(row) => row,
+            None => statements::query_row(&session, sql::IS_DIRECT).await?,
+        };
+        let is_direct: Option<bool> = row.try_get("is_direct").map_err(column_error)?;
+        let is_direct = is_direct == Some(true);
+        let schemas: Option<String> = row.try_get("schemas").map_err(column_error)?;
 
         self.schemas.get_or_init(|| schemas.unwrap_or_default());
         self.version.get_or_init(|| session.version.clone());

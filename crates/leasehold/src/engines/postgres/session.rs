@@ -31,6 +31,8 @@ pub(super) struct Session {
     pub(super) statements: Vec<Statement>,
     /// The server's `version()`.
     pub(super) version: String,
+    /// The result of `identity.sql`, if this connection takes part in recoveries.
+    pub(super) identity: Option<String>,
     runtime: Runtime,
 }
 
@@ -42,6 +44,7 @@ impl Session {
             sql,
             statements: Vec::new(),
             version,
+            identity: None,
             runtime: runtime.clone(),
         }
     }

@@ -8,6 +8,7 @@
 use super::opener::PgOpener;
 use super::session::Session;
 use super::{error_codes, errors, sql};
+use crate::engines::record::claims::recovery::pause_error;
 use crate::engines::record::store::{Stored, Write};
 use crate::engines::record::support::batch::{BatchDatabase, BatchError};
 use crate::engines::record::support::batch_statement::{Statement, StatementKind};
@@ -236,6 +237,10 @@ impl PgOpener {
         }
 
         rows.map_err(|error| {
+            if errors::is_from_other_server(&error) {
+                link.reconnect();
+                return pause_error();
+            }
             if error
                 .code()
                 .is_some_and(|state| error_codes::needs_reconnect(state.code()))
@@ -257,23 +262,44 @@ async fn query_unprepared(
     session.query(&session.sql.unprepared[index], &typed).await
 }
 
-/// Fails if the server lacks what a swap needs, and so what every release and renewal needs. A direct
-/// connection learns that when it prepares its statements.
-pub(super) async fn try_swap(session: &Session) -> Result<(), Error> {
-    // No lock has an empty name, so this writes nothing.
+/// Executes a create, or a swap without a time base or notifications, while a connection is opened.
+pub(super) async fn write_unprepared(session: &Session, write: &Statement) -> Result<(), Error> {
+    let name = write.name.as_str();
+    let written = if write.kind == StatementKind::Create {
+        query_unprepared(session, sql::CREATE, &[&name, &write.text, &write.entry]).await
+    } else {
+        swap_unprepared(session, name, write.version, &write.text).await
+    };
+    written
+        .map(drop)
+        .map_err(|error| errors::setup_error(error, session))
+}
+
+async fn swap_unprepared(
+    session: &Session,
+    name: &str,
+    version: u64,
+    text: &str,
+) -> Result<Vec<Row>, PgError> {
     let none: &[&str] = &[];
     let values: Values<'_> = &[
-        &"",
-        &0i64,
-        &0i64,
-        &"",
-        &0i64,
+        &name,
+        &version.cast_signed(),
+        &None::<i64>,
+        &text,
+        &i64::MAX,
         &none,
         &none,
         &Vec::<i64>::new(),
     ];
+    query_unprepared(session, sql::SWAP, values).await
+}
 
-    let rows = query_unprepared(session, sql::SWAP, values).await;
+/// Fails if the server lacks what a swap needs, and so what every release and renewal needs. A direct
+/// connection learns that when it prepares its statements.
+pub(super) async fn try_swap(session: &Session) -> Result<(), Error> {
+    // No lock has an empty name, so this writes nothing.
+    let rows = swap_unprepared(session, "", 0, "").await;
     match rows.map_err(|error| errors::setup_error(error, session)) {
         Err(error) if errors::is_missing_feature(&error) => Err(error),
         // The first request reports any other error.
@@ -332,6 +358,13 @@ fn batch_result(statement: &Statement, row: Option<&(u8, Stored)>) -> Option<Wri
         }
         _ => None,
     }
+}
+
+/// Runs a statement of a connection's setup, which has no parameters and returns one row.
+pub(super) async fn query_row(session: &Session, sql: &str) -> Result<Row, Error> {
+    let rows = session.query(sql, &[]).await;
+    let rows = rows.map_err(|error| errors::setup_error(error, session))?;
+    only_row(&rows).cloned()
 }
 
 pub(super) fn only_row(rows: &[Row]) -> Result<&Row, Error> {

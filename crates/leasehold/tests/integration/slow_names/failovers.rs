@@ -91,7 +91,7 @@ async fn assert_recovers(mut store: impl Store, situation: Situation) {
 
     let elapsed = stopwatch.elapsed();
     println!("granted {elapsed:?} after the outage");
-    assert!(elapsed < RECOVERY_TIME + situation.unavoidable_delay() + MARGIN);
+    assert!(elapsed < RECOVERY_TIME + store.pause() + situation.unavoidable_delay() + MARGIN);
 }
 
 /// Defines a store's module, with one test for each situation. The first runs by default.

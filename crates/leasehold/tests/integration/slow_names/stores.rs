@@ -10,6 +10,7 @@ use leasehold_testkit::redis::RedisServer;
 use leasehold_testkit::sentinel::{Deployment, PRIMARY_NAME};
 use leasehold_testkit::zookeeper::ZookeeperServer;
 use rustix::process::Signal;
+use std::time::Duration;
 
 pub trait Store {
     /// Gives the hosts their names.
@@ -23,6 +24,11 @@ pub trait Store {
 
     /// Ends the outage. The dead host stays dead.
     fn recover(&mut self);
+
+    /// What the store's recovery adds to the outage.
+    fn pause(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 pub struct Hosts {
@@ -81,6 +87,10 @@ impl Store for Postgres {
 
     fn recover(&mut self) {
         assert_eq!(self.standby.query("SELECT pg_promote()"), ["t"]);
+    }
+
+    fn pause(&self) -> Duration {
+        Duration::from_secs(5)
     }
 }
 

@@ -13,6 +13,7 @@ use super::{NAME, errors, publications, sql};
 use crate::engine::EventSender;
 use crate::engines::record::claims::Claims;
 use crate::engines::record::support::link::{IoTask, drive};
+use crate::engines::record::support::recovery_finding::check_recovery;
 use crate::error::Error;
 use crate::finding::Finding;
 use crate::finding::text::quoted;
@@ -59,6 +60,13 @@ pub(crate) async fn diagnose(
     findings.push(check_fsync(value("fsync"), synchronous_names));
 
     findings.push(check_standbys(&server.wal_clients, synchronous_names));
+    let is_hidden = value("identity").is_empty();
+    let obstacle = is_hidden.then_some("the server does not report its timeline or its start time");
+    findings.push(check_recovery(
+        "postgres.recovery",
+        server.wants_recovery,
+        obstacle,
+    ));
     if let Some(names) = &server.publications {
         findings.push(check_publications(names, server.has_table(), &server.sql));
     }
@@ -117,7 +125,7 @@ fn check_fsync(fsync: &str, synchronous_names: &str) -> Finding {
     }
 
     Finding::danger(id, "a crash of the server may lose locks", "fsync = off")
-        .means("After a power failure two processes can hold the same lock, until the first one renews its lease.")
+        .means("After a power failure two processes can hold the same lock, unless its holder restores it in time (see postgres.recovery). No holder restores a reservation or a cooldown.")
         .costs("the commits of every application on this server wait for the disk")
         .remedy("psql -c 'ALTER SYSTEM SET fsync = on' -c 'SELECT pg_reload_conf()'")
 }
@@ -152,6 +160,7 @@ struct Server {
     /// The publications that include the lock table, or would include it.
     publications: Option<String>,
     sql: Sql,
+    wants_recovery: bool,
 }
 
 impl Server {
@@ -273,6 +282,12 @@ async fn read_settings(
         }
     }
 
+    let identity = drive(session.disclosed_text(sql::IDENTITY), &mut io).await;
+    settings.insert(
+        "identity".to_owned(),
+        identity.flatten().unwrap_or_default(),
+    );
+
     let timeline = drive(session.disclosed_text(sql::READ_TIMELINE), io).await;
     let timeline = timeline.flatten().unwrap_or_default();
 
@@ -292,5 +307,6 @@ async fn read_settings(
         wal_clients,
         publications,
         sql: session.sql.clone(),
+        wants_recovery: opener.target.wants_recovery,
     })
 }

@@ -53,7 +53,7 @@ pub(super) fn check_standbys(clients: &[WalClient], synchronous_names: &str) -> 
         )
     };
     Finding::warning(id, "a failover may lose the last locks", observed)
-        .means("After a failover two processes can hold the same lock, until the first one renews its lease.")
+        .means("After a failover two processes can hold the same lock, unless its holder restores it in time (see postgres.recovery). No holder restores a reservation or a cooldown.")
         .costs("every commit of every application on this server waits for one of the named standbys, and none completes while all of them are down")
         .remedy(synchronous_remedy(&standbys, &others))
 }

@@ -24,6 +24,9 @@ const FIRST_WITH_SETTINGS: &str = "(SELECT $1 FROM set_config('lock_timeout', '1
     set_config('synchronous_commit', CASE current_setting('synchronous_commit') \
     WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true) AS flush)";
 
+/// Names the error of a write that a pooler has sent to a new server.
+pub(super) const OTHER_SERVER: &str = "leasehold has found a new primary";
+
 /// A condition that is always true, and takes an exclusive advisory lock. An application's
 /// transaction can check that it holds a lock (`holds.sql`), and takes the same advisory lock in
 /// shared mode. Advisory locks queue fairly, so overlapping checks cannot starve a renewal. An
@@ -68,6 +71,10 @@ pub(super) const READ_ONLY: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN 's
 
 /// Returns the server's timeline. Each promotion of a standby starts a new one.
 pub(super) const READ_TIMELINE: &str = "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)";
+
+pub(super) const IDENTITY: &str = include_str!("identity.sql");
+
+pub(super) const IS_DIRECT: &str = include_str!("is_direct.sql");
 
 const SWAP_TYPES: [Type; 8] = [
     Type::TEXT,
@@ -132,6 +139,10 @@ pub(super) struct Sql {
     pub(super) raise_sequence: String,
     /// Like `raise_sequence`, as one statement for a connection that is in use.
     pub(super) raise_and_read: String,
+    pub(super) raise_above: String,
+    pub(super) server_row: String,
+    /// Has the columns of both statements, which saves a new connection a round trip.
+    pub(super) server_row_and_is_direct: String,
     /// Fails unless a claim holds its lock.
     pub(super) check_hold: String,
     pub(super) schema_name: String,
@@ -187,6 +198,7 @@ impl Sql {
             ]
         };
 
+        let server_row = fill(include_str!("server_row.sql")).replace("{identity}", IDENTITY);
         Sql {
             statements: statements("$1"),
             unprepared: statements(FIRST_WITH_SETTINGS).map(|(text, _)| text),
@@ -195,6 +207,11 @@ impl Sql {
                 include_str!("floor.sql")
             )),
             raise_and_read: fill(include_str!("raise.sql")),
+            raise_above: fill(include_str!("raise_above.sql")),
+            server_row_and_is_direct: format!(
+                "SELECT * FROM ({server_row}) AS server, ({IS_DIRECT}) AS connection"
+            ),
+            server_row,
             check_hold: fill(include_str!("holds.sql")),
             schema_name: schema.to_owned(),
             schema_ddl: fill(include_str!("schema.sql")),
@@ -202,6 +219,20 @@ impl Sql {
             floor: fill(include_str!("floor.sql")),
             grants: for_user(include_str!("grants.sql")),
             read_grants: for_user(include_str!("read_grants.sql")),
+        }
+    }
+
+    /// Makes each write behind a pooler fail on any other server than `identity`. A pooler keeps its
+    /// clients' connections open when it changes its server.
+    pub(super) fn require_identity(&mut self, identity: &str) {
+        let identity = identity.replace('\'', "''");
+        let checked_first = format!(
+            "(SELECT {FIRST_WITH_SETTINGS} WHERE \
+            (CASE ({IDENTITY}) WHEN '{identity}' THEN 'true' ELSE '{OTHER_SERVER}' END)::bool)"
+        );
+
+        for text in &mut self.unprepared {
+            *text = text.replace(FIRST_WITH_SETTINGS, &checked_first);
         }
     }
 

@@ -1,6 +1,7 @@
 //! What the engine remembers about a claim between its requests.
 
 use super::cached_record::CachedRecord;
+use super::restorable::Restorable;
 use super::uncontended::UncontendedHold;
 use super::waiter::{WaiterEvent, WaiterState};
 use leasehold_core::{Instant, PermitRequest, ResourceName};
@@ -27,6 +28,8 @@ pub(crate) struct OpenClaim {
     pub(crate) lost_reply: bool,
     /// True once it has asked for spare tokens, with which the tasks of its client take turns.
     pub(super) is_shared: bool,
+    /// `None` in a store without recoveries.
+    pub(super) restorable: Option<Restorable>,
 }
 
 /// A claim's relation to the queue of another engine, whose client holds the lock.
@@ -68,6 +71,7 @@ impl OpenClaim {
             first_append: None,
             lost_reply: false,
             is_shared: false,
+            restorable: None,
         }
     }
 
@@ -110,6 +114,12 @@ impl OpenClaim {
         if hold.is_some() || !self.has_contended_record() {
             self.known_record = hold.map(KnownRecord::Uncontended);
         }
+    }
+
+    /// Makes its next request read the record.
+    pub(super) fn forget_record(&mut self) {
+        self.known_record = None;
+        self.requested_at = None;
     }
 
     pub(crate) fn has_contended_record(&self) -> bool {

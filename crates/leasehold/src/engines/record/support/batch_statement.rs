@@ -27,6 +27,8 @@ pub(crate) struct Statement {
     pub(crate) notifications: Vec<Notification>,
     /// True for a load on which no claim depends.
     pub(crate) is_inspection: bool,
+    /// True for a write that is sent even while the client is paused.
+    pub(crate) is_for_recovery: bool,
 }
 
 /// The method of `RecordStore` that a statement stands for.
@@ -91,6 +93,19 @@ impl Statement {
             entry: String::new(),
             notifications: change.notifications.to_vec(),
             is_inspection: false,
+            is_for_recovery: false,
+        }
+    }
+
+    /// See [`RecoveryStore::write`](crate::engines::record::store::RecoveryStore::write).
+    pub(super) fn in_recovery(name: &ResourceName, change: Change<'_>) -> Statement {
+        let write = match change.version {
+            0 => Statement::create(name, change.text, ""),
+            _ => Statement::swap(name, change),
+        };
+        Statement {
+            is_for_recovery: true,
+            ..write
         }
     }
 

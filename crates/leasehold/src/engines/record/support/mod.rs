@@ -5,7 +5,10 @@ mod batch_queue;
 pub(crate) mod batch_statement;
 pub(crate) mod leases;
 pub(crate) mod link;
+pub(crate) mod monitor;
 pub(crate) mod name_encoding;
+#[cfg(all(feature = "diagnose", any(feature = "mysql", feature = "postgres")))]
+pub(crate) mod recovery_finding;
 pub(crate) mod servers;
 pub(crate) mod stamps;
 pub(crate) mod statements;
