@@ -5,6 +5,7 @@ mod auto_replicas;
 mod bursts;
 mod busy;
 mod controls;
+mod database_failovers;
 mod deadlocks;
 mod disconnected_waiters;
 mod edits;
