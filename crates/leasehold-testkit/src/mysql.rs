@@ -138,6 +138,34 @@ impl MysqlServer {
         server
     }
 
+    /// Starts a read-only replica of this server, which needs `--log-bin` and a `--server-id`.
+    pub fn start_replica(&self) -> MysqlServer {
+        // MySQL keeps its UUID in this file, and a replica needs another.
+        let folder = EMPTY_DATABASE.copy();
+        let _ = std::fs::remove_file(folder.join("data/auto.cnf"));
+        let id = format!("--server-id={}", self.port);
+        let replica = MysqlServer::start_in(folder, user_option(), &[&id, "--read-only"]);
+
+        replica.query_with_current_terms(&format!(
+            "CHANGE MASTER TO MASTER_HOST = '127.0.0.1', MASTER_PORT = {}, MASTER_USER = 'root'; START SLAVE",
+            self.port
+        ));
+        replica
+    }
+
+    /// Disconnects this replica from its primary, so that it lacks all later commits.
+    pub fn stop_replication(&self) {
+        self.query_with_current_terms("STOP SLAVE");
+    }
+
+    /// MySQL 8.4 has dropped the terms that MariaDB and MySQL 5.7 need.
+    fn query_with_current_terms(&self, sql: &str) {
+        if self.try_query(sql).is_err() {
+            let sql = sql.replace("MASTER TO", "REPLICATION SOURCE TO");
+            self.query(&sql.replace("MASTER", "SOURCE").replace("SLAVE", "REPLICA"));
+        }
+    }
+
     /// Kills the server, and restarts it with its data.
     pub fn restart(&mut self) {
         if let Some(process) = &self.process {

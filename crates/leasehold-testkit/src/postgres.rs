@@ -133,6 +133,15 @@ impl PostgresServer {
         PostgresServer::start_in(folder, &[])
     }
 
+    /// Disconnects this standby from its primary, so that it lacks all later commits.
+    pub fn stop_replication(&self) {
+        self.query("ALTER SYSTEM SET primary_conninfo = ''");
+        self.query("SELECT pg_reload_conf()");
+        wait_until("the standby still receives WAL", || {
+            self.query("SELECT count(*) FROM pg_stat_wal_receiver") == ["0"]
+        });
+    }
+
     /// The URL for Leasehold.
     pub fn url(&self) -> String {
         format!("postgres://postgres@127.0.0.1:{}/postgres", self.port)
@@ -257,6 +266,11 @@ impl Pooler {
 
     /// Like [`Pooler::start`], with further lines of `pgbouncer.ini`, which override the defaults.
     pub fn start_with(server: &PostgresServer, settings: &str) -> Pooler {
+        Pooler::for_port(server.port(), settings)
+    }
+
+    /// Like [`Pooler::start_with`], for the server or the proxy on this port.
+    pub fn for_port(server_port: u16, settings: &str) -> Pooler {
         Tool::Pgbouncer.require();
         let folder = TempFolder::new();
         let port = free_port();
@@ -264,9 +278,8 @@ impl Pooler {
         let users = folder.join("users");
         std::fs::write(&users, "\"postgres\" \"\"\n").unwrap();
         let config = format!(
-            "[databases]\npostgres = host=127.0.0.1 port={}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\n\
+            "[databases]\npostgres = host=127.0.0.1 port={server_port}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\n\
              auth_type = trust\nauth_file = {}\npool_mode = transaction\ndefault_pool_size = 3\nunix_socket_dir =\n{settings}\n",
-            server.port(),
             users.display()
         );
         std::fs::write(&file, config).unwrap();

@@ -23,6 +23,8 @@ mod cross_process;
 #[cfg(feature = "_servers")]
 mod database_errors;
 #[cfg(feature = "_servers")]
+mod database_failovers;
+#[cfg(feature = "_servers")]
 mod database_limits;
 #[cfg(feature = "_servers")]
 mod database_settings;

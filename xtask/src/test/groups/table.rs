@@ -144,6 +144,7 @@ fn database_modules() -> Vec<Group> {
         module("galera").uses(&[Mariadb, Galera]),
         module("compatible_servers").uses(&SQL_WITH_POOLER),
         module("database_errors").uses(&SQL_WITH_POOLER),
+        module("database_failovers").uses(&SQL_WITH_POOLER),
         module("database_limits").uses(&SQL_WITH_POOLER),
         module("database_settings")
             .uses(&SQL_WITH_POOLER)
@@ -340,6 +341,7 @@ fn other_server_versions() -> Vec<Group> {
     let shared_suites = Selection::of(&[
         "conformance",
         "database_errors",
+        "database_failovers",
         "database_limits",
         "deleted_records",
         "fence",
