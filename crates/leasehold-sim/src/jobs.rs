@@ -18,7 +18,6 @@ use crate::scenario::{
     Intervention, Job, JobEnd, LOCK_NAMES, LockKind, OperatorAction, Phase, Scenario, StoreKind,
     lock_name,
 };
-use crate::stores::failover;
 use crate::{calm, network, redis, stores};
 use futures_util::future::{Either, join_all, select};
 use leasehold::{Client, Durability, Error, Guard, Lock, Renewal};
@@ -150,7 +149,9 @@ async fn inject(fault: Fault) {
             redis::delete_lock(LOCK_NAMES[0]);
             history::record_data_loss(fault, now()..now());
         }
-        _ if network::store_kind() == StoreKind::Database => failover::inject(fault).await,
+        _ if network::store_kind() == StoreKind::Database => {
+            network::inject_into_database(fault).await
+        }
         _ => redis::inject(fault).await,
     }
 }

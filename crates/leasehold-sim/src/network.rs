@@ -11,7 +11,8 @@ use crate::executor::{self, START_TIME, now, sleep, sleep_until, with_random};
 use crate::fault::{Fault, FaultKind};
 use crate::history;
 use crate::scenario::{Scenario, StoreKind};
-use crate::stores::{self, Store, failover};
+use crate::stores::failover::Step;
+use crate::stores::{self, Store};
 use crate::writes::Writes;
 use leasehold::ClaimId;
 use leasehold::simulation::{Boxed, NetworkRequest, NetworkResponse};
@@ -174,8 +175,18 @@ pub(crate) fn store_kind() -> StoreKind {
     with(|network| network.scenario.store)
 }
 
-pub(crate) fn change_servers(step: failover::Step) -> bool {
-    with(|network| network.store.change_servers(step))
+/// Injects a fault of a database's servers, unless its primary is already down.
+pub(crate) async fn inject_into_database(fault: Fault) {
+    let (first, last) = match fault.kind {
+        FaultKind::ReplicationLag => (Step::StartLag, Step::EndLag),
+        FaultKind::PrimaryKilled | FaultKind::PrimaryVanishes => (Step::Die(fault), Step::Promote),
+        _ => return,
+    };
+
+    if with(|network| network.store.change_servers(first)) {
+        sleep_until(fault.until).await;
+        with(|network| network.store.change_servers(last));
+    }
 }
 
 pub(crate) fn connect_time() -> Duration {

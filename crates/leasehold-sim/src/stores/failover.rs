@@ -3,10 +3,9 @@
 //! Each primary has the next number as its identity. A connection stays with the primary that its
 //! first request has reached.
 
-use crate::executor::{now, sleep_until};
+use crate::executor::now;
 use crate::fault::{Fault, FaultKind};
 use crate::history::{self, RecoveryRecord};
-use crate::network;
 use leasehold::simulation::Row;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,20 +45,6 @@ impl Primaries {
     pub(super) fn death_of(&mut self, pool: u64) -> Option<FaultKind> {
         let primary = *self.by_pool.entry(pool).or_insert(self.identity);
         self.deaths.get(primary).copied()
-    }
-}
-
-/// Injects a fault of the servers, unless the primary is already down.
-pub(crate) async fn inject(fault: Fault) {
-    let (first, last) = match fault.kind {
-        FaultKind::ReplicationLag => (Step::StartLag, Step::EndLag),
-        FaultKind::PrimaryKilled | FaultKind::PrimaryVanishes => (Step::Die(fault), Step::Promote),
-        _ => return,
-    };
-
-    if network::change_servers(first) {
-        sleep_until(fault.until).await;
-        network::change_servers(last);
     }
 }
 

@@ -100,7 +100,11 @@ impl RecoverableDatabase for MysqlOpener {
 
 /// `None` if the server accepts no writes, or hides its identity.
 pub(super) async fn read_identity(conn: &mut Conn) -> Option<String> {
-    let read = format!("SELECT {} FROM DUAL WHERE {WRITABLE}", fill(IDENTITY, &[]));
+    let values = [
+        ("{identity}", &*fill(IDENTITY, &[])),
+        ("{writable}", WRITABLE),
+    ];
+    let read = fill(include_str!("sql/primary_identity.sql"), &values);
     let row: Row = conn.query_first(read).await.ok()??;
     column(&row, 0).ok()
 }

@@ -141,7 +141,6 @@ pub(super) struct Sql {
     pub(super) raise_and_read: String,
     pub(super) raise_above: String,
     pub(super) server_row: String,
-    /// Has the columns of both statements, which saves a new connection a round trip.
     pub(super) server_row_and_is_direct: String,
     /// Fails unless a claim holds its lock.
     pub(super) check_hold: String,
@@ -208,9 +207,9 @@ impl Sql {
             )),
             raise_and_read: fill(include_str!("raise.sql")),
             raise_above: fill(include_str!("raise_above.sql")),
-            server_row_and_is_direct: format!(
-                "SELECT * FROM ({server_row}) AS server, ({IS_DIRECT}) AS connection"
-            ),
+            server_row_and_is_direct: include_str!("server_row_and_is_direct.sql")
+                .replace("{server_row}", &server_row)
+                .replace("{is_direct}", IS_DIRECT),
             server_row,
             check_hold: fill(include_str!("holds.sql")),
             schema_name: schema.to_owned(),
@@ -225,11 +224,12 @@ impl Sql {
     /// Makes each write behind a pooler fail on any other server than `identity`. A pooler keeps its
     /// clients' connections open when it changes its server.
     pub(super) fn require_identity(&mut self, identity: &str) {
-        let identity = identity.replace('\'', "''");
-        let checked_first = format!(
-            "(SELECT {FIRST_WITH_SETTINGS} WHERE \
-            (CASE ({IDENTITY}) WHEN '{identity}' THEN 'true' ELSE '{OTHER_SERVER}' END)::bool)"
-        );
+        let check = one_line(include_str!("checked_first.sql"))
+            .replace("{first}", FIRST_WITH_SETTINGS)
+            .replace("{identity}", &one_line(IDENTITY))
+            .replace("{message}", OTHER_SERVER)
+            .replace("{expected}", &identity.replace('\'', "''"));
+        let checked_first = format!("({check})");
 
         for text in &mut self.unprepared {
             *text = text.replace(FIRST_WITH_SETTINGS, &checked_first);
