@@ -195,8 +195,10 @@ fn scenario_for(control: Control, guarantee: Guarantee) -> Scenario {
     match (control, guarantee) {
         (Control::DeadlineFromReply, _) => {
             let scenario = holder_and_waiter(mutex(1, 90), |options| options.renews = false);
+            // The requests for the server row would keep the holder from connecting in the fault.
             Scenario {
                 store: StoreKind::Database,
+                has_recovery: false,
                 ..with_fault(scenario, FaultKind::DelayReplies, 0, 20)
             }
         }
