@@ -9,7 +9,13 @@ RECONNECT = 1.0
 """How long a client may take to reconnect after an outage (reference/timing.md)."""
 
 REDIS_PAUSE = 4.0
-"""The longest pause of a recovery on Redis (reference/timing.md)."""
+"""The longest pause of a recovery on Redis with few locks (reference/timing.md)."""
+
+DATABASE_PAUSE = 5 + 2.5
+"""The pause after a failover of PostgreSQL, and one extension by a restore (stores/postgres.md).
+
+The manual allows 30 s for many restores. This test has few locks, and demands more.
+"""
 
 
 def heartbeat(ttl: float) -> float:

@@ -22,13 +22,20 @@ from pathlib import Path
 
 import leasehold_lock
 from chaos.network import OBSERVER, Network, between, now, sh, sleep_until, wait_for
-from chaos.promises import survivable
+from chaos.promises import DEFAULT_TTL, survivable
 from chaos.stores.base import Store
 from chaos.stores.consensus import Etcd, ZooKeeper
-from chaos.stores.databases import Fallback, MariaDb, PgBouncer, Postgres
+from chaos.stores.databases import (
+    AsyncPostgresPair,
+    Fallback,
+    MariaDb,
+    MariaDbPair,
+    PgBouncer,
+    Postgres,
+)
 from chaos.stores.redis import SENTINEL_PORT, Cluster, Redis, Redlock, Sentinel
 from chaos.workload import make_lock
-from leasehold_lock import Held, Lock, LockError, Locks, Terms
+from leasehold_lock import Held, Lock, LockError, Locks, Lost, Terms
 
 STORES: dict[str, type[Store]] = {
     "redis": Redis,
@@ -44,6 +51,12 @@ STORES: dict[str, type[Store]] = {
     "mariadb": MariaDb,
     "fallback": Fallback,
 }
+ASYNC_DATABASES: dict[str, type[Store]] = {
+    "postgres-async": AsyncPostgresPair,
+    "mariadb-async": MariaDbPair,
+}
+"""Only `database_failover` runs on these, since their clients behave as on a single server."""
+ALL_STORES = STORES | ASYNC_DATABASES
 
 MODES = ["mutex", "permit", "read", "write"]
 LONG_LEASE = Terms(ttl=60, on_lost=lambda: None)
@@ -60,8 +73,8 @@ class Stage:
     """A running store, and the spare host c1."""
 
     def __init__(self, name: str, logs: Path) -> None:
-        self.network = Network([*STORES[name].hosts, "c1"], logs)
-        self.store = STORES[name](self.network)
+        self.network = Network([*ALL_STORES[name].hosts, "c1"], logs)
+        self.store = ALL_STORES[name](self.network)
         self.lock_options = Terms(replicas=int(name.endswith("-durable")), on_lost=lambda: None)
         self._labels = itertools.count()
         self.store.deploy()
@@ -222,6 +235,77 @@ def crash_with_lag(stage: Stage, protection: str) -> None:
     store.fail_over("s1", durable=False)
 
     check_after_loss(stage.client(query), early + late, is_control=protection == "none")
+
+
+def take_locks_with_lag(stage: Stage, query: str) -> list[Held]:
+    """Take locks that the standby has, that it lacks, and one that it shows with an old holder."""
+    store = stage.store
+    assert isinstance(store, AsyncPostgresPair | MariaDbPair)
+    locks, terms = stage.client(query), stage.lock_options
+
+    predecessor = acquire(stage.client(query).lock("handed-over", **terms))
+    early = [acquire(make_lock(locks, f"early-{mode}", mode, terms)) for mode in MODES]
+    names = {held.name for held in [predecessor, *early]}
+    wait_for("the standby to have the locks", lambda: names <= store.lock_names("s2"))
+
+    stage.network.drop(between(["s1"], ["s2"]))
+    predecessor.release()
+    successor = acquire(locks.lock("handed-over", **terms))
+    late = [acquire(make_lock(locks, f"late-{mode}", mode, terms)) for mode in MODES]
+    missed = store.lock_names("s1") - store.lock_names("s2")
+    assert {held.name for held in late} <= missed, f"the standby has missed only {missed}"
+    return [*early, successor, *late]
+
+
+def database_failover(stage: Stage, outcome: str) -> None:
+    """Check that running holders keep their locks if a standby that lacks them is promoted.
+
+    Each lock has two rivals: one is queued when the primary dies, and one connects afterwards.
+    """
+    query = "?recovery=off" if outcome == "control" else ""
+    holds = take_locks_with_lag(stage, query)
+    names = [held.name for held in holds]
+    queued = stage.client(query)
+
+    # No holder restores this token, which is the largest that the old primary issues.
+    last = acquire(queued.lock("released"))
+    last.release()
+
+    def take_once(locks: Locks, name: str) -> int:
+        with locks.lock(name, timeout=120) as held:
+            return held.token
+
+    with ThreadPoolExecutor(2 * len(names) + 1) as pool:
+        rivals = {pool.submit(take_once, queued, name): name for name in names}
+        wait_for("the queues", lambda: all(queued.inspect(name).waiters for name in names))
+
+        # Like a power failure: no packet announces it.
+        stage.network.drop(between(["s1"], [OBSERVER, "s2"]))
+        stage.network.kill("s1")
+        crashed = now()
+        stage.store.fail_over("s1", durable=False)
+
+        newcomer = stage.client(query)
+        rivals |= {pool.submit(take_once, newcomer, name): name for name in names}
+        free = pool.submit(take_once, newcomer, "free")
+        sleep_until(crashed + DEFAULT_TTL + 1)  # past every lease of the old primary
+
+        overlaps = sorted({name for rival, name in rivals.items() if rival.done()})
+        lost = [held.name for held in holds if not held.left]
+        has_resumed = free.done()
+        for held in holds:
+            with suppress(Lost):
+                held.release()
+        tokens = [rival.result() for rival in [*rivals, free]]
+
+    assert has_resumed, "the new primary did not grant a free lock"
+    if outcome == "control":
+        assert overlaps, "the control found no second holder"
+        return
+
+    assert not overlaps, f"two holders: {overlaps}"
+    assert not lost, f"lost: {lost}"
+    assert min(tokens) > last.token, "a token did not increase"
 
 
 def isolated_primary(stage: Stage, outcome: str) -> None:
@@ -428,6 +512,7 @@ SCENARIOS: dict[str, Callable[..., None]] = {
         durable_failover,
         empty_restart,
         crash_with_lag,
+        database_failover,
         isolated_primary,
         reservation_with_lag,
         planned_failover,

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from chaos.faults import COMMON_FAULTS, QUORUM_FAULTS
-from chaos.promises import REDIS_PAUSE, Promises
+from chaos.promises import DATABASE_PAUSE, REDIS_PAUSE, Promises
 from chaos.stores.base import Store
 from chaos.stores.consensus import Etcd, ZooKeeper
 from chaos.stores.databases import Fallback, Galera, MovingAddress, PostgresPair
@@ -52,8 +52,8 @@ TOPOLOGIES = {
         Etcd, Promises(runs_abandoned_requests=True, expires_from_first_sight=True), QUORUM_FAULTS
     ),
     "zookeeper": Topology(ZooKeeper, Promises(runs_abandoned_requests=True), QUORUM_FAULTS),
-    "postgres": Topology(PostgresPair, Promises()),
-    "moving-address": Topology(MovingAddress, Promises()),
+    "postgres": Topology(PostgresPair, Promises(pause=DATABASE_PAUSE)),
+    "moving-address": Topology(MovingAddress, Promises(pause=DATABASE_PAUSE)),
     "galera": Topology(Galera, Promises()),
     # The long holds of `verify` would keep the locks in the database, and each process that it
     # kills would delay the next switch by a minute (stores/fallback.md).

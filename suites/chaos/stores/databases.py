@@ -146,6 +146,20 @@ class MovingAddress(PostgresPair):
         return True
 
 
+class AsyncPostgresPair(PostgresPair):
+    """A primary and an asynchronous standby, both in the URL."""
+
+    def is_healthy(self) -> bool:
+        return self.sql(self.primary, "SELECT sync_state FROM pg_stat_replication") == "async"
+
+    def lock_names(self, host: str) -> set[str]:
+        """Return the names that have a row on a server."""
+        return set(self.sql(host, "SELECT name FROM leasehold.lock").splitlines())
+
+    def _require_standbys(self, names: str) -> None:
+        """No commit waits for a standby, which is PostgreSQL's default."""
+
+
 class MariaDb(Store):
     """One MariaDB server."""
 
@@ -157,20 +171,64 @@ class MariaDb(Store):
         self.start("s1")
 
     def start(self, host: str) -> None:
-        access = ("--skip-grant-tables", "--skip-name-resolve", "--socket=/run/mariadb.sock")
+        access = ("--skip-grant-tables", "--skip-name-resolve", f"--socket=/run/{host}.sock")
         self.network.spawn(host, "mariadbd", *self._options(host), *access)
 
     def url(self) -> str:
         return f"mysql://root@{self.addresses()}/leasehold"
 
     def is_healthy(self) -> bool:
-        statements = "CREATE DATABASE IF NOT EXISTS leasehold; SELECT 1"
-        address = self.network.address["s1"]
-        return sh("mariadb", "--no-defaults", "-h", address, "-Ne", statements) == "1"
+        return self.sql("s1", "CREATE DATABASE IF NOT EXISTS leasehold; SELECT 1") == "1"
+
+    def sql(self, host: str, statements: str) -> str:
+        """Run statements, and return their rows."""
+        return sh("mariadb", "--no-defaults", "-h", self.network.address[host], "-Ne", statements)
 
     def _options(self, host: str) -> list[str]:
         folders = [f"--datadir={self.folder(host)}", "--tmpdir=/run"]
         return ["--no-defaults", "--user=root", *folders, "--innodb-log-file-size=8M"]
+
+
+class MariaDbPair(MariaDb):
+    """A primary and an asynchronous replica behind one virtual IP, which moves in a failover."""
+
+    ADDRESS = f"{SUBNET}250"
+
+    hosts = servers(2)
+
+    def create(self) -> None:
+        sh("mariadb-install-db", *super()._options("s1"), "--skip-test-db", timeout=300)
+        shutil.copytree(self.folder("s1"), self.folder("s2"), dirs_exist_ok=True)
+        for host in self.hosts:
+            self.start(host)
+        wait_for("MariaDB to start", lambda: all(self.sql(host, "SELECT 1") for host in self.hosts))
+
+        source = f"master_host = '{self.network.address['s1']}', master_user = 'root'"
+        self.sql("s2", f"SET GLOBAL read_only = 1; CHANGE MASTER TO {source}; START REPLICA")
+        self.sql("s1", "CREATE DATABASE leasehold")
+        self.network.move_address(self.ADDRESS, None, "s1")
+
+    def url(self) -> str:
+        return f"mysql://root@{self.ADDRESS}/leasehold"
+
+    def is_healthy(self) -> bool:
+        return self.sql("s2", "SHOW DATABASES LIKE 'leasehold'") == "leasehold"
+
+    def fail_over(self, failed: str, durable: bool) -> bool:
+        time.sleep(DETECTION_MS / 1000)
+        (replica,) = self.peers(failed)
+        self.sql(replica, "STOP REPLICA; RESET REPLICA ALL; SET GLOBAL read_only = 0")
+        self.network.move_address(self.ADDRESS, failed, replica)
+        return True
+
+    def lock_names(self, host: str) -> set[str]:
+        """Return the names that have a row on a server."""
+        return set(self.sql(host, "SELECT name FROM leasehold.leasehold_lock").splitlines())
+
+    def _options(self, host: str) -> list[str]:
+        server_id = self.hosts.index(host) + 1
+        replication = [f"--server-id={server_id}", "--log-bin=log", "--sync-binlog=1"]
+        return [*super()._options(host), *replication]
 
 
 class Galera(Store):

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from chaos import sandbox
-from chaos.scenarios import PROTECTIONS, STORES
+from chaos.scenarios import ALL_STORES, ASYNC_DATABASES, PROTECTIONS, STORES
 from chaos.tests.conftest import require
 
 MAX_PARALLEL_SCENARIOS = 16
@@ -27,6 +27,11 @@ CASES = [
         f"crash_with_lag {store} {protection}"
         for store in ("sentinel", "cluster")
         for protection in PROTECTIONS
+    ),
+    *(
+        f"database_failover {store} {outcome}"
+        for store in ASYNC_DATABASES
+        for outcome in ("safe", "control")
     ),
     *(
         f"{scenario} {store} {outcome}"
@@ -72,7 +77,7 @@ def results(
 ) -> Iterator[Results]:
     selected = {item.name for item in request.session.items}
     cases = [case for case in CASES if f"test_scenario[{case}]" in selected]
-    require(program for case in cases for program in STORES[case.split()[1]].programs)
+    require(program for case in cases for program in ALL_STORES[case.split()[1]].programs)
     pool, starting = ThreadPoolExecutor(MAX_PARALLEL_SCENARIOS), threading.Lock()
     folders = {case: tmp_path_factory.mktemp(case.replace(" ", "-")) for case in cases}
     yield {case: pool.submit(run_scenario, case, folders[case], starting) for case in cases}
