@@ -11,6 +11,8 @@ pub mod crowd;
 #[cfg(feature = "edits")]
 pub mod edits;
 pub mod etcd;
+#[cfg(feature = "redis-client")]
+pub mod failover;
 pub mod fake_bucket;
 pub mod galera;
 #[cfg(feature = "edits")]

@@ -174,7 +174,7 @@ pub struct Restore {
     pub claim: ClaimId,
     /// What the client knows about it.
     pub kind: RestoreKind,
-    /// The token of its grant; zero for a cooldown.
+    /// The token of its grant; zero for another client's cooldown.
     pub token: u64,
     /// A value that the counter had reached before a renewal of it succeeded, or zero. No token up
     /// to this one belongs to a later holder.

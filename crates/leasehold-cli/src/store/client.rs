@@ -90,5 +90,6 @@ pub async fn timeout_after_pause<T>(
 
 /// Disconnects a client, so that its claims are withdrawn before this process exits.
 pub async fn disconnect(client: Client) {
+    client.finish_restores().await;
     let _ = timeout(DISCONNECT_TIMEOUT, client.shutdown()).await;
 }

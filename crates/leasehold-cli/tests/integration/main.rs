@@ -38,6 +38,8 @@ mod fallback;
 mod faults;
 mod host_limits;
 #[cfg(feature = "_servers")]
+mod lagging_replica;
+#[cfg(feature = "_servers")]
 mod libpq_tls;
 mod lock_kinds;
 #[cfg(feature = "_servers")]

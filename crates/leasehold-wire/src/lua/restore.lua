@@ -1,4 +1,4 @@
--- restore.lua: writes a client's holds, and the cooldowns that it has seen, back during a recovery.
+-- restore.lua: writes a client's holds, and the cooldowns that it knows, back during a recovery.
 -- KEYS    1 token counter, 2 recovery; then a lock for each hold
 -- ARGV    1 ID of the recovery, or '' on a Cluster, 2 prefix of each client's channel name; then for
 --         each hold: "state claim token left_ms delay_ms permits capacity intact", where the state
@@ -50,9 +50,16 @@ local function read_lock(lock)
   return is_ours and old or nil
 end
 
-local function restore_cooldown(lock, hold, old)
-  if not old.is_free and old.holder ~= hold.claim then return nil end
-  if old.mark ~= COOLDOWN then call('SET', lock, COOLDOWN .. hold.claim, 'PX', hold.left_ms) end
+local function restore_cooldown(lock, hold, old, is_latest)
+  if old.holder == hold.claim then
+    if old.mark == COOLDOWN then return KEPT end
+  elseif not old.is_free then
+    -- A waiter knows no token, so it cannot tell whether that is an earlier holder.
+    if hold.token == 0 or not is_latest then return nil end
+    displace(old)
+  end
+
+  call('SET', lock, COOLDOWN .. hold.claim, 'PX', hold.left_ms)
   return KEPT
 end
 
@@ -100,6 +107,7 @@ local function restore_line(lock, hold, old, is_latest)
 
   local lines, permits, state = other_lines(old, hold.claim)
   if state == 'c' then return LOST end
+  if hold.state == 'c' then state = 'c' end
   state = state or hold.is_newer and hold.state or 'r'
   -- With another capacity in use, the hold has all permits until its next renewal.
   permits = permits or old.capacity == hold.capacity and hold.permits or old.capacity
@@ -123,9 +131,9 @@ local function restore(lock, hold)
 
   local winner = get('lock ' .. lock)
   local is_latest = hold.is_newer and hold.token >= winner
-  local write = hold.state == 'c' and restore_cooldown
-    or hold.capacity == '0' and restore_mutex
-    or restore_line
+  local write = hold.capacity ~= '0' and restore_line
+    or hold.state == 'c' and restore_cooldown
+    or restore_mutex
 
   local status = write(lock, hold, old, is_latest)
   if not status then return winner > 0 and LOST or BLOCKED end

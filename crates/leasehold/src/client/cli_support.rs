@@ -139,6 +139,16 @@ impl Client {
         Ok(!state.holders.is_empty() || !state.waiters.is_empty())
     }
 
+    /// Takes the step of [`Client::shutdown`] that a caller's timeout must not cut short. It waits
+    /// for up to 5 s if a reservation or a cooldown may have been lost with its Redis primary.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    #[doc(hidden)]
+    pub async fn finish_restores(&self) {
+        self.session.finish_restores().await;
+    }
+
     /// Like [`Client::detached_hold`], but takes a name that is already validated. So it also works
     /// for a reserved name, such as that of a ticket's mutex, which `detached_hold` would reject.
     #[doc(hidden)]

@@ -421,6 +421,9 @@ impl Client {
     /// replies, and closes the connections. An unconfirmed release continues in the background, or
     /// its lease expires. Later calls on this client's clones and locks fail.
     ///
+    /// On Redis, it waits for up to 5 s more if a reservation or a cooldown may have been lost with
+    /// its primary, to restore it.
+    ///
     /// Call it before a service exits. A process that is killed by SIGTERM releases nothing, so its
     /// locks stay held until their leases expire.
     ///

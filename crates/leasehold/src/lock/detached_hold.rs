@@ -57,10 +57,11 @@ impl DetachedHold {
     /// # Cancel safety
     /// The store may still execute the renewal.
     pub async fn renew(&self, ttl: Duration) -> Result<Option<Instant>, Error> {
-        Ok(self
-            .renew_once(&HoldPolicy::with_ttl(ttl))
-            .await?
-            .map(|resumed| resumed.deadline))
+        let is_unattended = true;
+        let renewed = self
+            .send_renewal(&HoldPolicy::with_ttl(ttl), is_unattended)
+            .await?;
+        Ok(renewed.map(|resumed| resumed.deadline))
     }
 
     /// Renews the hold, and returns a guard that keeps renewing it with `ttl`, at least every 5 s.
@@ -124,6 +125,16 @@ impl DetachedHold {
         &self,
         policy: &HoldPolicy,
     ) -> Result<Option<ResumedHold>, Error> {
+        let is_unattended = false;
+        self.send_renewal(policy, is_unattended).await
+    }
+
+    /// `is_unattended` is true if no guard will go on renewing the hold.
+    async fn send_renewal(
+        &self,
+        policy: &HoldPolicy,
+        is_unattended: bool,
+    ) -> Result<Option<ResumedHold>, Error> {
         let driver = self.session.driver();
         self.session.check_writable()?;
         policy.check()?;
@@ -151,6 +162,9 @@ impl DetachedHold {
             .renew(Request {
                 want: permits,
                 confirmation: driver.confirmation(&self.resource, policy),
+                // A caller that renews in a loop needs most of the TTL for the next round.
+                detach_by: (detached && is_unattended)
+                    .then(|| sent_at + policy.heartbeat_interval()),
                 ..request
             })
             .await?;

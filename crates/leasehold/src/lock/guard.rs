@@ -497,6 +497,7 @@ impl Guard {
 
     /// Leaves the hold in the store, to be renewed or released by its claim id, from any process
     /// ([`Client::detached_hold`](crate::Client::detached_hold)). The full TTL is in force when this returns.
+    /// On Redis, it waits for up to 1 s until an online replica has the hold.
     ///
     /// # Errors
     /// [`ErrorKind::Config`](crate::ErrorKind::Config) if other clones of the guard exist,

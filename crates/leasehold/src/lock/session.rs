@@ -313,10 +313,19 @@ impl ClientSession {
         if release_all(SHUTDOWN_TIMEOUT).await
             || release_all(self.driver.cooldown_time_left()).await
         {
+            self.finish_restores().await;
             let _ = self
                 .driver
                 .call(FLUSH_TIMEOUT, |_| self.driver.engine().close())
                 .await;
+        }
+    }
+
+    /// See [`Engine::finish_restores`](crate::engine::Engine::finish_restores).
+    pub(crate) async fn finish_restores(&self) {
+        if let Some(restores) = self.driver.engine().finish_restores() {
+            // It cannot fail.
+            let _ = restores.await;
         }
     }
 }

@@ -156,10 +156,10 @@ impl Url {
         self.scheme.is_redis() && self.option("replicas").is_some_and(is_on)
     }
 
-    /// Returns the URL without the wait for a replica that Sentinel and Cluster have by default.
+    /// Returns the URL without the waits for a replica that Redis has by default.
     pub(crate) fn without_replica_wait(&self) -> Url {
         let mut url = self.clone();
-        let has_default = matches!(self.scheme, Scheme::RedisSentinel | Scheme::RedisCluster);
+        let has_default = self.scheme.is_redis() && self.scheme != Scheme::Redlock;
         if has_default && self.option("replicas").is_none() {
             url.options.push(UrlOption::new("replicas", "0"));
         }

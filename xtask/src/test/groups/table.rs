@@ -116,6 +116,7 @@ fn modules_on_any_redis() -> Vec<Group> {
         redis("faults").exclusive().repeated().in_part("faults"),
         redis("host_limits").uses(&[UserNamespaces]),
         redis("killed_clients"),
+        redis("lagging_replica"),
         redis("local_queue"),
         redis("lock_kinds"),
         redis("metrics_file"),

@@ -172,7 +172,7 @@ mod tests {
     fn fallback_locks_have_their_own_key_prefix() {
         assert_eq!(
             parse("redis://h").first.text(),
-            "redis://h?prefix=leasehold:fallback:"
+            "redis://h?prefix=leasehold:fallback:&replicas=0"
         );
         assert_eq!(
             parse("redlock://a,b,c?max_ttl=1s&prefix=x%3A").first.text(),

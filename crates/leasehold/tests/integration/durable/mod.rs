@@ -2,6 +2,7 @@
 #![cfg(feature = "redis")]
 
 mod candidates;
+mod unattended;
 mod url;
 
 use crate::support::redis::{RedisServer, residue};

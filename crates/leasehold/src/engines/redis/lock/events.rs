@@ -8,6 +8,7 @@ use super::locks::Locks;
 use super::notifications::Notifications;
 use super::pause::DelayedRequests;
 use super::replica_loss::ReplicaLoss;
+use super::unattended::Unattended;
 use crate::engine::{Context, Event, EventSender};
 use crate::engines::redis::transport::counter_raises::CounterBounds;
 use crate::engines::redis::transport::node::{ClientContext, NodeEvent, Subscriber};
@@ -53,6 +54,17 @@ impl NodeEventInbox {
             has_connected: Arc::default(),
             topology_stale: Arc::default(),
         }
+    }
+
+    /// Returns a sender that holds some replies back for a replica, on their way to `events`.
+    pub(crate) fn with_brief_waits(&self, events: &EventSender) -> EventSender {
+        let inbox = self.clone();
+        let driver = events.clone();
+
+        events.redirected(move |event| match inbox.0.get().and_then(Weak::upgrade) {
+            Some(locks) => locks.send_to_driver(event, &driver),
+            None => driver.send(event),
+        })
     }
 
     /// Returns a sender whose events pass the gate of the recovery on their way to `events`.
@@ -109,6 +121,7 @@ impl Locks {
             rejects_info: AtomicBool::new(false),
             warnings: Mutex::default(),
             replica_loss: ReplicaLoss::default(),
+            unattended: Unattended::default(),
             has_fallback_clients: AtomicBool::new(false),
             registry_wake: Notify::new(),
             registry_stale: AtomicBool::new(false),

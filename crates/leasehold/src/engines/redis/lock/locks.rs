@@ -17,6 +17,7 @@ use super::permits::Permits;
 use super::release::Fanout;
 use super::replica_loss::ReplicaLoss;
 use super::restorable::Recovery;
+use super::unattended::Unattended;
 use crate::engine::labels::Labels;
 use crate::engine::{EventSender, Operation, Reply, Request, map_error};
 use crate::engines::redis::transport::connection::{Connection, NoReply, OnReply, Values};
@@ -68,6 +69,7 @@ pub(crate) struct Locks {
     pub(crate) rejects_info: AtomicBool,
     pub(crate) warnings: Mutex<Vec<String>>,
     pub(crate) replica_loss: ReplicaLoss,
+    pub(crate) unattended: Unattended,
     /// True once a handshake with any node has found clients that use a fallback.
     pub(crate) has_fallback_clients: AtomicBool,
     pub(crate) closing: AtomicBool,
@@ -148,7 +150,7 @@ impl Locks {
         self.closing.load(Ordering::Acquire)
     }
 
-    /// See [`Engine::send`](crate::engine::Engine::send).
+    /// Sends a request that has passed the gate of the recovery.
     pub(crate) fn send(self: &Arc<Locks>, request: Request) -> Option<Reply> {
         let request = self.delay_during_failover(request)?;
         self.send_now(request)

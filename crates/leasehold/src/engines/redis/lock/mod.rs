@@ -24,5 +24,6 @@ mod replica_loss;
 pub(super) mod restorable;
 pub(super) mod tokens;
 pub(super) mod tracking;
+pub(super) mod unattended;
 
 pub(super) const NAME: &str = "redis";

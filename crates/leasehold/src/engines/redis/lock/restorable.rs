@@ -1,11 +1,13 @@
 //! What each claim of this client would write back after a loss of data. `recovery` does that.
 
+use super::unattended::Leaving;
 use crate::engine::{AdoptedHold, EventSender, Operation, Request};
 use crate::runtime::Unpoisoned;
 use leasehold_core::{ClaimId, Instant, PermitRequest, ReleaseMode, ReqNo, ResourceName, Token};
 use leasehold_wire::recovery::{MIN_COUNTER, Restore, RestoreKind};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
+use std::collections::hash_map::Entry;
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -42,8 +44,84 @@ impl Recovery {
     }
 
     pub(crate) fn forget(&self, claim: ClaimId) {
-        self.claims.locked().remove(claim);
+        self.update_or_remove(claim, |claim| claim.is_forgotten = true);
     }
+
+    /// Returns what a restore of the claim's hold would write.
+    pub(super) fn hold_of(&self, id: ClaimId, in_record: bool, now: Instant) -> Option<Restore> {
+        let mut claims = self.claims.locked();
+        let claim = claims.get_mut(id).filter(|claim| claim.hold.is_some())?;
+        claim.to_restore(id, in_record, now)
+    }
+
+    /// Restores the reservation or the cooldown that a request has left, until
+    /// [`Recovery::stop_attending`], even if the driver forgets its claim.
+    pub(super) fn attend(&self, leaving: &Leaving, now: Instant) {
+        let request = &leaving.request;
+        let mut claims = self.claims.locked();
+        let claim = claims
+            .0
+            .entry(request.claim)
+            .or_insert_with(|| RestorableClaim {
+                is_forgotten: true,
+                ..RestorableClaim::new(request)
+            });
+        claim.attendants += 1;
+
+        let Some(hold) = leaving.hold.clone().or_else(|| foreign_mutex(leaving)) else {
+            return;
+        };
+        claim.restored_in = None;
+        match request.operation {
+            _ if hold.kind == RestoreKind::Revoked => {}
+            Operation::Release(ReleaseMode::Own { keep }) => {
+                claim.own_cooldown = Some(Box::new((hold, now + keep)));
+            }
+            _ => claim.on_detach(request, &hold, now),
+        }
+    }
+
+    /// True until the hold or the cooldown of a claim has ended.
+    pub(super) fn has_time_left(&self, id: ClaimId, now: Instant) -> bool {
+        let mut claims = self.claims.locked();
+        let claim = claims.get_mut(id);
+        claim.is_some_and(|claim| claim.to_restore(id, false, now).is_some())
+    }
+
+    pub(super) fn stop_attending(&self, claim: ClaimId) {
+        // The count starts anew if the claim is adopted meanwhile.
+        self.update_or_remove(claim, |claim| {
+            claim.attendants = claim.attendants.saturating_sub(1);
+        });
+    }
+
+    fn update_or_remove(&self, id: ClaimId, update: impl FnOnce(&mut RestorableClaim)) {
+        let mut claims = self.claims.locked();
+        if let Entry::Occupied(mut entry) = claims.0.entry(id) {
+            let claim = entry.get_mut();
+            update(claim);
+            if claim.is_forgotten && claim.attendants == 0 {
+                entry.remove();
+            }
+        }
+    }
+}
+
+/// Describes the hold of another client's claim, as far as its request shows it. That is too little
+/// for a line in a record.
+fn foreign_mutex(leaving: &Leaving) -> Option<Restore> {
+    let request = &leaving.request;
+    (!leaving.is_in_record).then(|| Restore {
+        resource: request.resource.clone(),
+        claim: request.claim,
+        kind: RestoreKind::Detached,
+        // As in `adopt`, this stands for an unknown token.
+        token: MIN_COUNTER,
+        intact_at: 0,
+        left: request.terms.ttl,
+        lock_delay: request.terms.lock_delay,
+        permits: None,
+    })
 }
 
 #[derive(Default)]
@@ -62,10 +140,16 @@ pub(super) struct RestorableClaim {
     outdated_claim: ReqNo,
     is_released: bool,
     pub(super) hold: Option<Hold>,
-    /// Set if another client has acquired it.
+    /// Set if it is detached, as when another client has acquired it.
     pub(super) adopted: Option<Box<AdoptedHold>>,
     /// The owner and the end of the cooldown behind which it waits.
     pub(super) cooldown: Option<(ClaimId, Instant)>,
+    /// Its former hold, and the end of the cooldown that its release has left.
+    own_cooldown: Option<Box<(Restore, Instant)>>,
+    /// How many waits for a replica keep it in the table.
+    attendants: u32,
+    /// True if the driver has no such claim.
+    is_forgotten: bool,
     /// True if the store may have a grant that this client has discarded.
     pub(super) has_discarded_grant: bool,
     /// The last recovery to which a restore of it was sent.
@@ -112,10 +196,6 @@ impl RestorableClaims {
         self.0.get_mut(&claim)
     }
 
-    pub(super) fn remove(&mut self, claim: ClaimId) {
-        self.0.remove(&claim);
-    }
-
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (ClaimId, &mut RestorableClaim)> {
         self.0.iter_mut().map(|(id, claim)| (*id, claim))
     }
@@ -135,6 +215,9 @@ impl RestorableClaim {
             hold: None,
             adopted: None,
             cooldown: None,
+            own_cooldown: None,
+            attendants: 0,
+            is_forgotten: false,
             has_discarded_grant: false,
             sent_in: None,
             restored_in: None,
@@ -222,6 +305,24 @@ impl RestorableClaim {
         }
     }
 
+    /// Makes a restore write `hold` as detached, with the lease of the renewal `request`.
+    fn on_detach(&mut self, request: &Request, hold: &Restore, now: Instant) {
+        let Some(token) = Token::new(0, hold.token) else {
+            return;
+        };
+
+        // A guard of this client may go on renewing it, with its own TTL.
+        if self.is_forgotten {
+            self.ttl = request.terms.ttl;
+            self.on_grant(token, now);
+        }
+        self.adopted = Some(Box::new(AdoptedHold {
+            renewal: request.clone(),
+            token,
+            permits: hold.permits,
+        }));
+    }
+
     /// Returns true if the claim has held its lock until now.
     pub(super) fn mark_lost(&mut self) -> bool {
         let hold = self.hold.as_mut();
@@ -242,6 +343,15 @@ impl RestorableClaim {
 
     /// Returns what to write back for the claim `id`, if anything.
     pub(super) fn to_restore(&self, id: ClaimId, in_record: bool, now: Instant) -> Option<Restore> {
+        if let Some((hold, ends_at)) = self.own_cooldown.as_deref() {
+            return (now < *ends_at).then(|| Restore {
+                kind: RestoreKind::Cooldown,
+                left: ends_at.since(now),
+                lock_delay: Duration::ZERO,
+                ..hold.clone()
+            });
+        }
+
         let resource = self.resource.clone();
         let Some(hold) = self.hold else {
             let (owner, ends_at) = self.cooldown.filter(|(_, ends_at)| now < *ends_at)?;

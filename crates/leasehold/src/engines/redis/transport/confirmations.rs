@@ -446,7 +446,7 @@ impl Node {
 }
 
 /// The part of `remaining` that the server may wait, so that its reply arrives in time.
-fn time_for_wait(remaining: Duration) -> Duration {
+pub(crate) fn time_for_wait(remaining: Duration) -> Duration {
     remaining - (remaining / 4).min(MAX_REPLY_LATENCY)
 }
 

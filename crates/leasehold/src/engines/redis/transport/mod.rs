@@ -1,6 +1,7 @@
 //! Connections to Redis: one server, Sentinel or a Cluster.
 
 pub(super) mod batch;
+pub(super) mod brief_wait;
 mod candidates;
 pub(super) mod cluster;
 pub(super) mod config;

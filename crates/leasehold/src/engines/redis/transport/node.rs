@@ -4,6 +4,7 @@
 //! without a hop to another thread. The driver's connection lives on the driver thread, which keeps
 //! running while that runtime is blocked or has shut down. Others are opened on demand.
 
+use super::brief_wait::BriefWaits;
 use super::candidates::CandidateSource;
 use super::config::{Address, Target};
 use super::confirmations::Confirmations;
@@ -86,7 +87,8 @@ pub(crate) struct Node {
     closed: CancellationToken,
     /// The durable locks that wait for the replicas or the disk.
     pub(crate) confirmations: Arc<Confirmations>,
-    /// Whether `replicas=auto` has a replica to wait for.
+    pub(super) brief_waits: BriefWaits,
+    /// Whether there is a replica to wait for.
     pub(crate) replicas: Arc<ReplicaSurvey>,
     /// `None` if this client takes no part in recoveries.
     pub(crate) recovery: Option<Arc<RecoveryTracker>>,
@@ -99,7 +101,7 @@ pub(crate) struct Node {
 #[derive(Default)]
 struct Links {
     /// Indexed by [`ConnKind`].
-    open: [Option<Link>; 4],
+    open: [Option<Link>; 5],
     /// Why the driver's connection is down.
     error: Option<Error>,
     /// How long the last handshake on the driver thread took.
@@ -134,6 +136,8 @@ pub(crate) enum ConnKind {
     Driver,
     /// For `WAIT`, which blocks the connection. Opened only for durable locks.
     Durability,
+    /// For the `WAIT` after a detach or a cooldown. Opened only if there is a replica.
+    BriefWait,
     /// For `list` and client tracking. The main connections subscribe, and a server disconnects a
     /// subscriber whose replies exceed its output buffer limit.
     Read,
@@ -174,6 +178,7 @@ impl Node {
             opening: tokio::sync::Mutex::default(),
             closed: CancellationToken::new(),
             confirmations: Arc::default(),
+            brief_waits: BriefWaits::default(),
             replicas: Arc::default(),
             needs_copies: Arc::default(),
             primary_moved: Arc::default(),
@@ -229,14 +234,16 @@ impl Node {
     /// the driver's connection lasts.
     fn track_server(&self, link: &Link, eviction: &Eviction) -> impl Future<Output = ()> + use<> {
         let target = &self.target;
+        let is_auto = target.replicas == Confirmation::OnlineReplica;
         let surveyor = Surveyor {
             runtime: self.runtime.clone(),
             conn: Arc::clone(&link.connection),
             candidates: CandidateSource::new(target, &link.server),
-            is_explicit: target.names_replicas,
+            is_explicit: is_auto && target.names_replicas,
+            is_on_demand: !is_auto || target.read_only,
             is_monitor: target.read_only,
         };
-        let should_survey = target.replicas == Confirmation::OnlineReplica;
+        let should_survey = is_auto || target.has_brief_waits();
         let replicas = Arc::clone(&self.replicas);
 
         let should_poll = target.may_keep_copies && eviction.is_visible();

@@ -1,4 +1,4 @@
-//! Keeps track of whether `replicas=auto` has to wait on a primary.
+//! Keeps track of whether `replicas=auto` and the brief waits have a replica to wait for.
 //!
 //! A *survey* reads `INFO replication` on the driver's connection, and asks the sentinels or the
 //! Cluster for the *candidates*: the replicas that a failover could promote. Each new connection
@@ -56,7 +56,9 @@ pub(super) struct Surveyor {
     pub(super) candidates: CandidateSource,
     /// True if the URL names `replicas=auto`.
     pub(super) is_explicit: bool,
-    /// A monitor's user need not be allowed to run `WAIT`, and its surveys run only on request.
+    /// True if surveys run only on request: for a monitor, and without `replicas=auto`.
+    pub(super) is_on_demand: bool,
+    /// A monitor's user need not be allowed to run `WAIT`.
     pub(super) is_monitor: bool,
 }
 
@@ -104,7 +106,7 @@ impl ReplicaSurvey {
     pub(super) async fn run(&self, surveyor: &Surveyor) {
         let runtime = &surveyor.runtime;
         let mut online = OnlineReplicas::default();
-        if surveyor.is_monitor {
+        if surveyor.is_on_demand {
             self.requested.notified().await;
         }
 
@@ -122,7 +124,7 @@ impl ReplicaSurvey {
             let next_at = runtime.now() + SURVEY_INTERVAL;
             runtime.sleep(MIN_SURVEY_INTERVAL).await;
 
-            if is_settled || surveyor.is_monitor {
+            if is_settled || surveyor.is_on_demand {
                 self.requested.notified().await;
             } else {
                 runtime.timeout_at(next_at, self.requested.notified()).await;
@@ -141,7 +143,15 @@ impl Surveyor {
         }
 
         let is_supported = matches!(last, Some(Verdict::Wait(_) | Verdict::NoCandidate));
-        let info = match self.read_info(!is_supported).await? {
+        let should_probe = !is_supported && !self.is_monitor;
+        let mut info = self.read_info(should_probe && !self.is_on_demand).await?;
+
+        // A server without a replica then gets no `WAIT` at all.
+        let has_replica = |info: &Info| info.number("connected_slaves") != Some(0);
+        if should_probe && self.is_on_demand && info.as_ref().is_ok_and(has_replica) {
+            info = self.read_info(true).await?;
+        }
+        let info = match info {
             Ok(info) => info,
             Err(error) => return Some(Verdict::Unsupported(error)),
         };
@@ -159,7 +169,7 @@ impl Surveyor {
     async fn read_info(&self, should_probe: bool) -> Option<Result<Info, Error>> {
         // `INFO` follows `WAIT`, to show whether a demotion has caused its rejection.
         let mut commands = Vec::new();
-        if should_probe && !self.is_monitor {
+        if should_probe {
             commands.push(wait_cmd("WAIT", &[0], Duration::ZERO));
         }
         commands.push(Info::query("replication"));

@@ -15,7 +15,7 @@ use super::node::Node;
 use super::replica_survey::Verdict;
 use super::script::single_reply;
 use crate::error::Error;
-use leasehold_core::Instant;
+use leasehold_core::{Confirmation, Instant};
 use leasehold_wire::Reply;
 use std::pin::pin;
 use std::time::Duration;
@@ -149,6 +149,10 @@ impl Node {
 
     /// Explains why no lock is granted, if the replicas are silent. Also requests the next survey.
     pub(crate) fn replica_stall(&self) -> Option<String> {
+        if self.target.replicas != Confirmation::OnlineReplica {
+            return None;
+        }
+
         self.replicas.request();
         let Verdict::Wait(replicas) = self.replicas.verdict()? else {
             return None;
