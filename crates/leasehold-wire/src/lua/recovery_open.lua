@@ -30,6 +30,12 @@ local is_new_run = run ~= UNKNOWN_RUN and run ~= known_run and run ~= stored_run
 local has_moved = is_new_run and stored_run and get('run ' .. run) == 0
 local has_shrunk = id == 0 and counter < math.max(seen, MIN_COUNTER)
 
+-- Without INFO, copies.lua takes a missing hash for an evicted one, and would open a second recovery
+-- at the first claim. So this one covers it.
+local copies, has_copies = string.gsub(COUNTER, 'token$', 'copies')
+local lacked_copies = run == UNKNOWN_RUN and has_copies > 0 and not try('HGET', copies, '')
+  and try('HSET', copies, '', '0 0 0') == 1
+
 -- True unless a flush explains the loss, or the server has long served other prefixes.
 local function may_be_replaced()
   if run == known_run then return false end
@@ -48,8 +54,9 @@ local function may_be_replaced()
   return uptime_s < MAX_YOUNG_S or was_replica or not had_client
 end
 
-if has_moved or has_shrunk then
-  if id == 0 and counter >= MIN_COUNTER then set('found', counter) end
+if has_moved or has_shrunk or lacked_copies then
+  -- After an eviction, a missing lock does not show that its holder has lost it.
+  if id == 0 and counter >= MIN_COUNTER and not lacked_copies then set('found', counter) end
   id = math.max(now_us, id + 1)
   set('id', id)
   set('opened', now_us)

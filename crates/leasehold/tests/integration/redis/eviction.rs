@@ -268,6 +268,24 @@ async fn user_without_info_keeps_copies() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn first_attempt_succeeds_without_info_and_pubsub() {
+    let check = async |is_in_use: bool| {
+        let server = start("noeviction");
+        if is_in_use {
+            connect(&server).await.shutdown().await;
+        }
+        let url = url_without_info(&server);
+        server.query::<()>(&["ACL", "SETUSER", "app", "-@pubsub"]);
+        let client = Client::connect(&url).await.unwrap();
+
+        let attempt = client.mutex("a").unwrap().try_acquire().await;
+
+        assert!(attempt.unwrap().is_some(), "{is_in_use}");
+    };
+    join_all([false, true].map(check)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operator_frees_the_lock_of_a_user_without_info() {
     let server = start("noeviction");
     let app = Client::connect(&url_without_info(&server)).await.unwrap();
