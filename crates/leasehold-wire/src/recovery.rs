@@ -23,6 +23,7 @@
 //! | `opened`, `pause` | When it was opened, and how long it lasts at least, in µs |
 //! | `extension` | The part of `pause` that restores have added |
 //! | `found` | The counter before it was lowered. The store has known every token up to this one |
+//! | `source` | The earlier run that has written all the data, if this one has granted nothing yet |
 //! | `high` | The smallest value that the counter may have afterwards |
 //! | `unanswered` | How many listeners have yet to answer |
 //! | `answer <client>` | The ID that this client has answered |
@@ -93,6 +94,8 @@ pub struct Status {
     pub phase: Phase,
     /// The server's run.
     pub run: String,
+    /// The earlier run that has written all the data of an open recovery, if there is one.
+    pub source: Option<String>,
 }
 
 /// Whether a recovery is open.
@@ -113,7 +116,13 @@ impl Status {
         let Reply::List(items) = reply else {
             return Err(malformed(reply));
         };
-        let [Reply::Int(counter), Reply::Int(id), Reply::Bytes(run)] = &items[..] else {
+        let [
+            Reply::Int(counter),
+            Reply::Int(id),
+            Reply::Bytes(run),
+            source @ ..,
+        ] = &items[..]
+        else {
             return Err(malformed(reply));
         };
 
@@ -122,7 +131,11 @@ impl Status {
             _ => Phase::Open(id.unsigned_abs()),
         };
         let run = String::from_utf8_lossy(run).into_owned();
-        Ok(Status { phase, run })
+        let source = match source {
+            [Reply::Bytes(run)] => Some(String::from_utf8_lossy(run).into_owned()),
+            _ => None,
+        };
+        Ok(Status { phase, run, source })
     }
 }
 
@@ -177,7 +190,8 @@ pub struct Restore {
     /// The token of its grant; zero for another client's cooldown.
     pub token: u64,
     /// A value that the counter had reached before a renewal of it succeeded, or zero. No token up
-    /// to this one belongs to a later holder.
+    /// to this one belongs to a later holder. That must have been on the [`Status::source`], since a
+    /// second primary issues tokens of its own.
     pub intact_at: u64,
     /// How long it has left, including its lock delay.
     pub left: Duration,

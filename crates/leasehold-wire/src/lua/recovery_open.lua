@@ -3,7 +3,7 @@
 -- ARGV    1 largest token that the client has seen, 2 its floor, 3 roll call channel,
 --         4 the run that it has seen since it connected, or '',
 --         5 "deaf" if no roll call can reach it (optional)
--- returns {counter, 0, run}, or {0, ID of the open recovery, run}
+-- returns {counter, 0, run}, or {0, ID of the open recovery, run, its source if it has one}
 -- O(1).
 local UNKNOWN_RUN = '?'
 local LONG_PAUSE_US = 4e6
@@ -56,7 +56,10 @@ end
 
 if has_moved or has_shrunk or lacked_copies then
   -- After an eviction, a missing lock does not show that its holder has lost it.
-  if id == 0 and counter >= MIN_COUNTER and not lacked_copies then set('found', counter) end
+  if id == 0 and counter >= MIN_COUNTER and not lacked_copies then
+    set('found', counter)
+    if has_moved then call('HSET', STATE, 'source', stored_run) end
+  end
   id = math.max(now_us, id + 1)
   set('id', id)
   set('opened', now_us)
@@ -82,7 +85,7 @@ if id > 0 then
     set('pause', pause_us)
     set('extension', pause_us - LONG_PAUSE_US)
   end
-  return { 0, id, run }
+  return { 0, id, run, call('HGET', STATE, 'source') or nil }
 end
 
 counter = math.max(counter, now_us, seen)

@@ -2,6 +2,7 @@
 
 use super::unattended::Leaving;
 use crate::engine::{AdoptedHold, EventSender, Operation, Request};
+use crate::engines::redis::transport::recovery::Run;
 use crate::runtime::Unpoisoned;
 use leasehold_core::{ClaimId, Instant, PermitRequest, ReleaseMode, ReqNo, ResourceName, Token};
 use leasehold_wire::recovery::{MIN_COUNTER, Restore, RestoreKind};
@@ -166,7 +167,7 @@ pub(super) struct Hold {
     /// When its key expires. It counts from a reply, so it is after the holder's deadline.
     ends_at: Instant,
     /// See [`Restore::intact_at`].
-    intact_at: u64,
+    intact_at: Option<Progress>,
     /// A lost hold still keeps others out, until its work has stopped.
     pub(super) is_lost: bool,
 }
@@ -177,7 +178,14 @@ pub(super) struct Pending {
     pub(super) is_outdated: bool,
     /// True if the gate has sent it for a second time.
     pub(super) is_repeated: bool,
-    /// For a renewal, a value that the counter had reached when it was sent.
+    /// For a renewal, how far the counter had come when it was sent.
+    pub(super) progress: Option<Progress>,
+}
+
+/// A value that the token counter has reached on one run of a server.
+#[derive(Clone, Copy)]
+pub(super) struct Progress {
+    pub(super) run: Run,
     pub(super) counter: u64,
 }
 
@@ -247,7 +255,12 @@ impl RestorableClaim {
         }
     }
 
-    pub(super) fn on_send(&mut self, request: &mut Request, is_repeated: bool, counter: u64) {
+    pub(super) fn on_send(
+        &mut self,
+        request: &mut Request,
+        is_repeated: bool,
+        progress: Option<Progress>,
+    ) {
         // The driver's connection has the restore, which a release must not overtake.
         request.awaited &= self.sent_in.is_none();
 
@@ -260,7 +273,7 @@ impl RestorableClaim {
             request: request.clone(),
             is_outdated: false,
             is_repeated,
-            counter,
+            progress,
         });
     }
 
@@ -290,18 +303,18 @@ impl RestorableClaim {
         let hold = self.hold.get_or_insert(Hold {
             token,
             ends_at: now,
-            intact_at: 0,
+            intact_at: None,
             is_lost: false,
         });
         hold.token = hold.token.max(token);
-        self.on_renewal(now, 0);
+        self.on_renewal(now, None);
     }
 
-    /// `counter` is that of the renewal's [`Pending`].
-    pub(super) fn on_renewal(&mut self, now: Instant, counter: u64) {
+    /// `progress` is that of the renewal's [`Pending`].
+    pub(super) fn on_renewal(&mut self, now: Instant, progress: Option<Progress>) {
         if let Some(hold) = &mut self.hold {
             hold.ends_at = now + self.ttl + self.lock_delay;
-            hold.intact_at = hold.intact_at.max(counter);
+            hold.intact_at = progress.or(hold.intact_at);
         }
     }
 
@@ -321,6 +334,13 @@ impl RestorableClaim {
             token,
             permits: hold.permits,
         }));
+    }
+
+    /// Returns [`Restore::intact_at`] for data that the run `source` has written.
+    pub(super) fn intact_at(&self, source: Option<Run>) -> u64 {
+        let progress = self.hold.and_then(|hold| hold.intact_at);
+        let on_source = progress.filter(|progress| Some(progress.run) == source);
+        on_source.map_or(0, |progress| progress.counter)
     }
 
     /// Returns true if the claim has held its lock until now.
@@ -389,7 +409,7 @@ impl RestorableClaim {
             claim: id,
             kind,
             token: hold.token.counter(),
-            intact_at: hold.intact_at,
+            intact_at: 0,
             left,
             lock_delay: self.lock_delay,
             permits: in_record.then_some(self.permits),

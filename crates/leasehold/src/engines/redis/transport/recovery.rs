@@ -8,6 +8,7 @@ use super::errors::CommandError;
 use super::shards;
 use crate::error::{Error, ErrorCause};
 use crate::runtime::Unpoisoned;
+use leasehold_core::fnv1a;
 use leasehold_core::recovery::{Check, Participant};
 use leasehold_wire::recovery::{self, Evidence, Phase, Status};
 use leasehold_wire::{Call, RecoveryKeys, Reply};
@@ -30,6 +31,16 @@ pub(crate) struct RecoveryTracker {
     settled: Notify,
 }
 
+/// A hash of the ID that a server draws at each start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Run(u64);
+
+impl Run {
+    fn new(id: &str) -> Run {
+        Run(fnv1a(id.bytes()))
+    }
+}
+
 #[derive(Debug, Default)]
 struct State {
     participant: Participant,
@@ -37,6 +48,8 @@ struct State {
     keys: Option<RecoveryKeys>,
     /// The run that the server has reported since the last new connection.
     run: String,
+    /// See [`Status::source`].
+    source: Option<Run>,
     has_task: bool,
     /// How many checks have begun.
     checks: u64,
@@ -105,6 +118,17 @@ impl RecoveryTracker {
         self.state.locked().run == run_id
     }
 
+    /// `None` between a new connection and its first check.
+    pub(crate) fn run(&self) -> Option<Run> {
+        let state = self.state.locked();
+        (!state.run.is_empty()).then(|| Run::new(&state.run))
+    }
+
+    /// The run that has written all the data of the open recovery, if that is known.
+    pub(crate) fn source(&self) -> Option<Run> {
+        self.state.locked().source
+    }
+
     pub(super) fn on_roll_call(&self, id: u64) {
         self.with(|participant| participant.on_roll_call(id));
         self.wake.notify_one();
@@ -130,8 +154,12 @@ impl RecoveryTracker {
 
     /// Reads the reply to [`RecoveryTracker::open_call`], and pauses if a recovery is open.
     pub(crate) fn on_open_reply(&self, reply: &Reply) -> Result<Phase, CommandError> {
-        let Status { phase, run } = Status::read(reply)?;
-        self.state.locked().run = run;
+        let Status { phase, run, source } = Status::read(reply)?;
+        let mut state = self.state.locked();
+        state.run = run;
+        state.source = source.as_deref().map(Run::new);
+        drop(state);
+
         if let Phase::Open(id) = phase {
             self.with(|participant| participant.on_open(id));
         }

@@ -220,6 +220,31 @@ async fn renewed_hold_is_lost_if_the_snapshot_knows_a_later_holder() {
 }
 
 #[tokio::test]
+async fn renewals_on_an_old_primary_do_not_displace_a_later_holder() {
+    let old = RedisServer::start();
+    let new = RedisServer::start();
+    let proxy = Proxy::for_port(old.port());
+    let client = connect(&proxy.plain_url()).await;
+    let guard = acquire(job(&client).ttl(Duration::from_secs(60))).await;
+    let reservation = acquire(job(&connect(&new.plain_url()).await)).await;
+    let reservation = reservation.detach().await.unwrap().claim.to_string();
+
+    // Each reconnect raises the old primary's counter, and makes the holder renew there.
+    let renewals = || count(&call_counts(&old), "pttl");
+    for _ in 0..2 {
+        let before = renewals();
+        proxy.reset_connections();
+        eventually("it renews", || renewals() > before).await;
+        assert_released(acquire(client.mutex("other").unwrap()).await).await;
+    }
+    proxy.redirect_to(new.port());
+    proxy.reset_connections();
+
+    assert_eq!(loss_of(&guard).await, LossReason::Store);
+    assert!(value(&new).starts_with(&reservation));
+}
+
+#[tokio::test]
 async fn holder_replaces_its_predecessor_in_older_data() {
     let mut server = RedisServer::start();
     let client = connect(&server.plain_url()).await;

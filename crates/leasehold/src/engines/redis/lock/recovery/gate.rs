@@ -8,7 +8,9 @@ use super::TrackedNode;
 use crate::engine::{DeferEvents, Event, Operation, Reply, Request, map_error};
 use crate::engines::redis::lock::NAME;
 use crate::engines::redis::lock::locks::Locks;
-use crate::engines::redis::lock::restorable::{Pending, Recovery, RestorableClaim, is_own_release};
+use crate::engines::redis::lock::restorable::{
+    Pending, Progress, Recovery, RestorableClaim, is_own_release,
+};
 use crate::engines::redis::transport::node::IO_TIMEOUT;
 use crate::engines::redis::transport::recovery::{is_pause, pause_error};
 use crate::error::Error;
@@ -181,11 +183,15 @@ fn record_send(
     request: &mut Request,
     is_repeated: bool,
 ) {
-    let counter = match request.operation {
-        Operation::Renew { .. } => locks.counter_bounds(&request.resource).reached(),
-        _ => 0,
+    let progress = || {
+        let run = locks.tracked_node(&request.resource)?.tracker.run()?;
+        let counter = locks.counter_bounds(&request.resource).reached();
+        Some(Progress { run, counter })
     };
-    claim.on_send(request, is_repeated, counter);
+
+    let is_renewal = matches!(request.operation, Operation::Renew { .. });
+    let progress = is_renewal.then(progress).flatten();
+    claim.on_send(request, is_repeated, progress);
 }
 
 fn on_claim_reply(
@@ -277,7 +283,7 @@ fn on_renew_reply(
         return Some(reply);
     };
 
-    claim.on_renewal(now, pending.counter);
+    claim.on_renewal(now, pending.progress);
     let want = pending.request.want;
     let is_downgrade =
         want.capacity() == claim.permits.capacity() && want.permits() < claim.permits.permits();

@@ -6,6 +6,7 @@ use crate::engines::redis::lock::locks::Locks;
 use crate::engines::redis::lock::restorable::Recovery;
 use crate::engines::redis::transport::connection::{Connection, Values};
 use crate::engines::redis::transport::node::IO_TIMEOUT;
+use crate::engines::redis::transport::recovery::Run;
 use crate::engines::redis::transport::script::{eval_cmd, to_replies};
 use crate::engines::redis::transport::servers::Servers;
 use crate::runtime::Unpoisoned;
@@ -28,6 +29,8 @@ struct Pass<'a> {
     conn: &'a Connection,
     keys: &'a RecoveryKeys,
     id: u64,
+    /// The run that has written the server's data, if that is known.
+    source: Option<Run>,
     /// True once a request has carried the script's source, which the server then caches.
     has_sent_source: bool,
     /// False if something is left for a later pass.
@@ -63,6 +66,7 @@ impl Recovery {
             conn,
             keys,
             id,
+            source: server.tracker.source(),
             has_sent_source: false,
             is_complete: true,
         };
@@ -135,7 +139,10 @@ impl Pass<'_> {
                 // A hold that cannot be restored must not keep the recovery open.
                 batch.extends |= claim.sent_in.replace(self.id) != Some(self.id);
                 batch.ids.push(id);
-                holds.push(hold);
+                holds.push(Restore {
+                    intact_at: claim.intact_at(self.source),
+                    ..hold
+                });
             }
         }
         if holds.is_empty() {
