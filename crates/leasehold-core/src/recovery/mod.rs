@@ -231,16 +231,11 @@ impl Participant {
         }
     }
 
-    /// The request to subscribe was confirmed, or has failed. Only a new connection tries again.
-    pub fn on_subscribed(&mut self, is_subscribed: bool) {
-        if self.subscription != Subscription::Requested {
-            return;
+    /// The request to subscribe was confirmed. If it fails, the client must reconnect.
+    pub fn on_subscribed(&mut self) {
+        if self.subscription == Subscription::Requested {
+            self.subscription = Subscription::On;
         }
-        self.subscription = if is_subscribed {
-            Subscription::On
-        } else {
-            Subscription::Impossible
-        };
     }
 
     /// Returns the next step, which counts as taken. Call it while the server is connected.

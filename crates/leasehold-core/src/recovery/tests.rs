@@ -120,7 +120,7 @@ fn client_listens_until_an_interval_has_passed_without_a_request() {
 
     assert_eq!(participant.on_request(), Route::Subscribe);
     assert_eq!(participant.on_request(), Route::BehindSubscription);
-    participant.on_subscribed(true);
+    participant.on_subscribed();
     assert_eq!(participant.on_request(), Route::Any);
 }
 
@@ -297,7 +297,7 @@ impl World {
                 (self.claims, self.restored_in) = (Some(Claims::Holding), None);
             }
             Some(Message::Granted | Message::Lost) => self.claims = None,
-            Some(Message::Subscribed) => self.participant.on_subscribed(true),
+            Some(Message::Subscribed) => self.participant.on_subscribed(),
             None => {}
         }
     }

@@ -41,6 +41,7 @@ impl Locks {
                     .reroute(script.request.claim, &script.conn, &next.conn);
             }
 
+            locks.listen_after_redirect(&script.request.resource);
             script.conn = next.conn;
             script.asking = next.asking;
             script.redirects += 1;

@@ -6,6 +6,7 @@ use crate::support::redis::{RedisServer, call_counts, count};
 use crate::support::redis_client::eventually;
 use leasehold::{Client, ErrorKind, Fallback};
 use leasehold_testkit::proxy::Proxy;
+use leasehold_wire::slot;
 use std::time::Duration;
 
 const RIGHTS: &str = "+@read +@write +@scripting +@connection +time";
@@ -14,6 +15,12 @@ fn url_with_rights(server: &RedisServer, rights: &str) -> String {
     let rules = format!("ACL SETUSER app reset on >pw {RIGHTS} {rights}");
     server.query::<()>(&rules.split(' ').collect::<Vec<_>>());
     server.plain_url().replace("//", "//app:pw@")
+}
+
+fn listeners(server: &RedisServer) -> u32 {
+    let channel = space().recovery(0).roll_call;
+    let (_, count): (String, u32) = server.query(&["PUBSUB", "NUMSUB", &channel]);
+    count
 }
 
 #[tokio::test]
@@ -96,19 +103,41 @@ async fn only_a_holder_pings() {
 async fn only_a_client_with_claims_listens() {
     let server = RedisServer::start();
     let client = connect(&server.plain_url()).await;
-    let channel = space().recovery(0).roll_call;
-    let listeners = || {
-        server
-            .query::<(String, u32)>(&["PUBSUB", "NUMSUB", &channel])
-            .1
-    };
 
-    eventually("it stops listening", || listeners() == 0).await;
+    eventually("it stops listening", || listeners(&server) == 0).await;
     let guard = acquire(job(&client)).await;
-    assert_eq!(listeners(), 1);
+    assert_eq!(listeners(&server), 1);
 
     assert_released(guard).await;
-    eventually("it stops again", || listeners() == 0).await;
+    eventually("it stops again", || listeners(&server) == 0).await;
+}
+
+#[tokio::test]
+async fn client_listens_again_after_a_failed_subscription() {
+    let server = RedisServer::start();
+    let proxy = Proxy::for_port(server.port());
+    let client = connect(&proxy.plain_url()).await;
+    eventually("it stops listening", || listeners(&server) == 0).await;
+    proxy.fake_reply_to(b"roll-call:0\r\n", "-BUSY Redis is busy running a script");
+
+    let _guard = acquire(job(&client)).await;
+
+    assert!(proxy.has_faked_reply());
+    eventually("it listens", || listeners(&server) == 1).await;
+}
+
+#[tokio::test]
+async fn claim_that_a_cluster_redirects_listens_on_its_new_node() {
+    let cluster = RedisCluster::start(0);
+    let client = connect(&cluster.plain_url()).await;
+    let name = cluster.name_on_shard(0, 0);
+    let new_node = &cluster.nodes[1];
+    eventually("it stops listening", || listeners(new_node) == 0).await;
+    cluster.move_slot(slot(&format!("leasehold:{name}")), 0, 1);
+
+    let _guard = acquire(client.mutex(name).unwrap()).await;
+
+    assert_eq!(listeners(new_node), 1);
 }
 
 #[tokio::test]

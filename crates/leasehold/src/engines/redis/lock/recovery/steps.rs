@@ -10,8 +10,8 @@ use crate::engines::redis::transport::connection::Connection;
 use crate::engines::redis::transport::node::{IO_TIMEOUT, Node};
 use crate::engines::redis::transport::script::single_reply;
 use crate::runtime::Unpoisoned;
-use leasehold_core::Instant;
 use leasehold_core::recovery::{Claims, PING_INTERVAL, Participant, Route, Step};
+use leasehold_core::{Instant, ResourceName};
 use leasehold_wire::RecoveryKeys;
 use leasehold_wire::recovery::{MIN_COUNTER, read_counter};
 use std::sync::atomic::Ordering;
@@ -29,6 +29,15 @@ impl Locks {
                 .spawn(watch_server(Arc::downgrade(self), Arc::downgrade(node)));
         }
         tracker.wake.notify_one();
+    }
+
+    /// Listens for the roll call of the Cluster node to which a lock's request was redirected.
+    pub(in super::super) fn listen_after_redirect(&self, resource: &ResourceName) {
+        if let (Some(recovery), Some(server)) = (self.recovery.get(), self.tracked_node(resource)) {
+            // A redirected request uses the driver's connection anyway.
+            let _claims = recovery.claims.locked();
+            server.listen(self);
+        }
     }
 }
 
@@ -130,18 +139,18 @@ impl TrackedNode {
         true
     }
 
-    fn subscribe(&self, conn: &Connection, keys: &RecoveryKeys, now: Instant) {
+    /// A failure may be temporary, so it closes the connection, and the next handshake decides.
+    fn subscribe(&self, conn: &Arc<Connection>, keys: &RecoveryKeys, now: Instant) {
         let tracker = Arc::clone(&self.tracker);
-        let on_reply = Box::new(move |values| {
-            let is_subscribed = single_reply(values, "SUBSCRIBE").is_ok();
-            tracker.with(|participant| participant.on_subscribed(is_subscribed));
+        let sent_on = Arc::clone(conn);
+        let on_reply = Box::new(move |values| match single_reply(values, "SUBSCRIBE") {
+            Ok(_) => tracker.with(Participant::on_subscribed),
+            Err(_) => sent_on.close(),
         });
 
+        // Only a connection that is closed or stalled rejects this, and it will be replaced.
         let command = key_cmd("SUBSCRIBE", &keys.roll_call);
-        if conn.send(&[command], now + IO_TIMEOUT, on_reply).is_err() {
-            self.tracker
-                .with(|participant| participant.on_subscribed(false));
-        }
+        let _ = conn.send(&[command], now + IO_TIMEOUT, on_reply);
     }
 
     /// Reads the counter, which is low after a loss of data. A connection whose reply is overdue
