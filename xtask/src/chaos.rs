@@ -1,7 +1,7 @@
 //! `cargo xtask chaos`: builds the CLI, and runs the network test in `suites/chaos`.
 
 use crate::processes::must_run;
-use crate::test::groups::DEBIAN_STORES;
+use crate::test::group_table::DEBIAN_STORES;
 use crate::tools::{Tool, Toolbox};
 use crate::{cargo, tree};
 use std::ffi::OsString;

@@ -1,6 +1,6 @@
 //! Runs the tests of the Python, Java, Node.js and Go clients against the built CLI.
 
-use super::groups::ExtraBinary;
+use super::group::ExtraBinary;
 use super::report::Counts;
 use super::runner::GroupRun;
 use crate::{dist, processes, python, tree};

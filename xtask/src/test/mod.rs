@@ -5,7 +5,9 @@ mod binaries;
 mod clients;
 mod examples;
 mod failures;
-pub mod groups;
+mod group;
+pub mod group_table;
+mod groups;
 mod install;
 mod last_release;
 mod libtest;
@@ -13,16 +15,18 @@ mod lints;
 mod parts;
 mod prepared_release;
 mod progress;
+mod redis_versions;
 mod report;
 mod runner;
 mod rust;
 mod schedule;
+mod selection;
 mod traffic;
 mod windows;
 
 use crate::tools::Toolbox;
 use binaries::TestBinary;
-use groups::{ExtraBinary, Group, Lane};
+use group::{ExtraBinary, Group, Lane};
 use parts::PARTS;
 use progress::Progress;
 use report::{Report, Row};
@@ -242,7 +246,7 @@ mod tests {
     use super::*;
 
     fn group(name: &str) -> Group {
-        Group::new(name, groups::Kind::Docs)
+        Group::new(name, group::Kind::Docs)
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Runs one test group in its own temporary directory, and collects its result.
 
 use super::binaries::TestBinary;
-use super::groups::{Group, Kind, Lane};
+use super::group::{Group, Kind, Lane};
 use super::libtest::Watchdog;
 use super::report::{Counts, Row};
 use super::{failures, install};

@@ -1,9 +1,11 @@
 //! Runs the groups of Rust tests.
 
 use super::binaries::TestBinary;
-use super::groups::{ExtraBinary, Selection, TABLE};
+use super::group::ExtraBinary;
+use super::groups::TABLE;
 use super::report::Counts;
 use super::runner::GroupRun;
+use super::selection::Selection;
 use super::{core_count, failures, last_release, libtest};
 use crate::{cargo, processes, tools};
 use leasehold_testkit::skip;

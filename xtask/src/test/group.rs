@@ -1,12 +1,12 @@
 //! A test group, and the columns of its row.
 
+use super::binaries::TestBinary;
+use super::clients::Client;
+use super::parts::REST;
 use super::redis_versions::RedisVersions;
+use super::schedule::Job;
 use super::selection::Selection;
-use crate::test::binaries::TestBinary;
-use crate::test::clients::Client;
-use crate::test::parts::REST;
-use crate::test::schedule::Job;
-use crate::test::windows::WindowsSuite;
+use super::windows::WindowsSuite;
 use crate::tools::Tool;
 
 /// A set of tests that is scheduled and reported as a unit.

@@ -3,12 +3,12 @@
 //! `group.rs` and `redis_versions.rs` explain the columns. A comment on combinations says what covers
 //! them by default.
 
+use super::clients::{self, Client};
 use super::group::{ExtraBinary, Group, Kind};
+use super::parts::REST;
 use super::selection::Selection;
+use super::windows::WindowsSuite;
 use crate::python;
-use crate::test::clients::{self, Client};
-use crate::test::parts::REST;
-use crate::test::windows::WindowsSuite;
 use crate::tools::Tool::{self, *};
 
 const SQL: [Tool; 2] = [Postgres, Mariadb];

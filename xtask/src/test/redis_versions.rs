@@ -108,8 +108,8 @@ pub fn repeats(groups: &[Group], long: bool) -> Vec<Group> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test::groups::selection::INTEGRATION;
-    use crate::test::groups::table::module;
+    use crate::test::group_table::module;
+    use crate::test::selection::INTEGRATION;
 
     /// Returns the groups that run `test`.
     fn runs(row: &Group, long: bool, test: &str) -> Vec<String> {

@@ -1,32 +1,25 @@
 //! The test groups: their names, and how and when they run.
 //!
-//! `table.rs` has one row for each. A test module or a Python test file without a row is a group too,
+//! `group_table.rs` has one row for each. A test module or a Python test file without a row is a group too,
 //! with the defaults.
 
-mod group;
-mod redis_versions;
-mod selection;
-mod table;
-
-pub use group::{ExtraBinary, Group, Kind, Lane};
-pub use selection::Selection;
-pub use table::DEBIAN_STORES;
-
 use super::binaries::TestBinary;
+use super::group::{Group, Kind};
+use super::group_table::{self, LANGUAGES, PYTHON_CLIENT};
 use super::parts::PARTS;
+use super::{redis_versions, selection};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
-use table::{LANGUAGES, PYTHON_CLIENT};
 
 /// The file with the rows, for messages.
-pub const TABLE: &str = "xtask/src/test/groups/table.rs";
+pub const TABLE: &str = "xtask/src/test/group_table.rs";
 
 /// Returns the default groups, and those that `--long` or `--builds` adds.
 ///
 /// # Errors
 /// Fails on an I/O error, and if a row is repeated or names a missing part or Python file.
 pub fn all(root: &Path, long: bool, builds: bool) -> io::Result<Vec<Group>> {
-    let mut groups = table::rows(long);
+    let mut groups = group_table::rows(long);
     check_rows(root, &groups)?;
 
     for group in discover(root)? {
@@ -111,7 +104,7 @@ fn discover(root: &Path) -> io::Result<Vec<Group>> {
     for package in fs::read_dir(root.join("crates"))? {
         let mut names = file_stems(&package?.path().join("tests").join(selection::INTEGRATION))?;
         names.retain(|name| name != "main" && name != "support");
-        groups.extend(names.iter().map(|name| table::module(name)));
+        groups.extend(names.iter().map(|name| group_table::module(name)));
     }
 
     for suite in [PYTHON_CLIENT, LANGUAGES] {
@@ -189,7 +182,7 @@ mod tests {
 
     #[test]
     fn invalid_row_is_an_error() {
-        let row = table::module("a");
+        let row = group_table::module("a");
 
         for (rows, problem) in [
             (vec![row.clone(), row.clone()], "a has two rows"),
@@ -211,7 +204,7 @@ mod tests {
 
     #[test]
     fn combination_must_match_a_test() {
-        let row = table::module("a").combinations(&["a::first", "a::second"]);
+        let row = group_table::module("a").combinations(&["a::first", "a::second"]);
         let binary = TestBinary {
             path: PathBuf::new(),
             package_dir: PathBuf::new(),
