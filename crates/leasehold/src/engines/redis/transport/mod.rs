@@ -13,6 +13,7 @@ pub(crate) mod eviction;
 pub(super) mod failover;
 pub(crate) mod fallback_clients;
 pub(super) mod features;
+mod first_raise;
 pub(super) mod handshake;
 pub(super) mod info;
 pub(super) mod node;

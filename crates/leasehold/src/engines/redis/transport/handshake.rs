@@ -3,14 +3,13 @@
 //! The subscription is to this client's own channel, on which it is notified of grants, and to the
 //! roll call of recoveries.
 
-mod counter;
-
 use super::config::Target;
 use super::connection::{Connection, DeadlineWatch, OnPush};
 use super::errors::CommandError;
 use super::eviction::Eviction;
 use super::fallback_clients::FallbackClients;
 use super::features::{DeleteIfEqual, Product, ServerFeatures};
+use super::first_raise::FirstRaise;
 use super::info::Info;
 use super::node::{NodeEvent, Subscriber};
 use super::recovery::RecoveryTracker;
@@ -311,7 +310,13 @@ impl Handshaker<'_> {
         // the handshake, so a batch never has keys on several shards.
         let should_raise = !self.target.in_cluster && !self.target.read_only;
         let counter = if should_raise {
-            self.raise_counter(tracker).await?
+            let raise = FirstRaise {
+                space: &self.target.space,
+                connection: self.connection,
+                tracker,
+                deadline: self.deadline,
+            };
+            raise.run().await?
         } else {
             None
         };

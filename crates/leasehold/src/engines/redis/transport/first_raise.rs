@@ -3,33 +3,39 @@
 //! To *raise* the counter is to set it to at least the server's time in microseconds. Doing so on
 //! connecting keeps fencing tokens increasing after the server has lost data, or opens a recovery.
 
-use super::Handshaker;
-use crate::engines::redis::transport::errors::CommandError;
-use crate::engines::redis::transport::recovery::{RecoveryTracker, is_denial};
-use crate::engines::redis::transport::script::eval_cmd;
-use crate::engines::redis::transport::shards;
+use super::connection::Connection;
+use super::errors::CommandError;
+use super::recovery::{RecoveryTracker, is_denial};
+use super::script::{eval_cmd, to_replies};
+use super::shards;
+use leasehold_core::Instant;
 use leasehold_core::recovery::Participant;
 use leasehold_wire::recovery::{MIN_COUNTER, Phase};
-use leasehold_wire::{Call, Reply, counter, probe, raise};
+use leasehold_wire::{Call, Reply, Space, counter, probe, raise};
 use std::ops::Range;
 use std::slice;
 
-impl Handshaker<'_> {
+pub(super) struct FirstRaise<'a> {
+    pub(super) space: &'a Space,
+    pub(super) connection: &'a Connection,
+    /// `None` if this client takes no part in recoveries.
+    pub(super) tracker: Option<&'a RecoveryTracker>,
+    pub(super) deadline: Instant,
+}
+
+impl FirstRaise<'_> {
     /// Raises the token counter, and checks in the same round trip that all keys are on its server.
     ///
     /// Each *probe* is a script that reads the counter back, with a different first key. A proxy
     /// with several shards routes some of them to a shard that lacks the raised value.
     ///
     /// Returns the counter, or `None` during a recovery.
-    pub(super) async fn raise_counter(
-        &self,
-        tracker: Option<&RecoveryTracker>,
-    ) -> Result<Option<u64>, CommandError> {
-        let probes: Vec<Call> = probe::shards(&self.target.space).collect();
-        let control = probe::own_shard(&self.target.space);
+    pub(super) async fn run(&self) -> Result<Option<u64>, CommandError> {
+        let probes: Vec<Call> = probe::shards(self.space).collect();
+        let control = probe::own_shard(self.space);
 
         for _ in 0..shards::MAX_PROBE_ROUNDS {
-            let (phase, replies) = self.raise_before(&probes, tracker).await?;
+            let (phase, replies) = self.raise_before(&probes).await?;
             let expected = counter_range(phase);
 
             // A proxy may reorder a pipeline, so retry the probes now that the counter is written.
@@ -48,11 +54,7 @@ impl Handshaker<'_> {
     }
 
     /// Raises the counter or opens a recovery, and returns the replies to `probes`, which follow.
-    async fn raise_before(
-        &self,
-        probes: &[Call],
-        tracker: Option<&RecoveryTracker>,
-    ) -> Result<(Phase, Vec<Reply>), CommandError> {
+    async fn raise_before(&self, probes: &[Call]) -> Result<(Phase, Vec<Reply>), CommandError> {
         let eval = async |first: Call| {
             let name = first.script.name;
             let mut replies = self.eval_all(&[&[first], probes].concat()).await?;
@@ -62,7 +64,7 @@ impl Handshaker<'_> {
             }
         };
 
-        if let Some(tracker) = tracker
+        if let Some(tracker) = self.tracker
             && !tracker.is_denied()
             && let Some(call) = tracker.open_call()
         {
@@ -73,24 +75,22 @@ impl Handshaker<'_> {
             }
         }
 
-        let (reply, replies) = eval(raise(self.target.space.counter())).await?;
+        let (reply, replies) = eval(raise(self.space.counter())).await?;
         Ok((Phase::Closed(counter(reply)?), replies))
     }
 
     /// Calls scripts in one round trip, or in two if the server has not loaded them.
     async fn eval_all(&self, calls: &[Call]) -> Result<Vec<Reply>, CommandError> {
-        let commands = |by_source| {
-            calls
-                .iter()
-                .map(|call| eval_cmd(call, by_source))
-                .collect::<Vec<_>>()
+        let eval = async |by_source| {
+            let commands = Vec::from_iter(calls.iter().map(|call| eval_cmd(call, by_source)));
+            to_replies(self.connection.request(&commands, self.deadline).await)
         };
 
-        let results = self.send(&commands(false)).await?;
+        let results = eval(false).await?;
         let is_unknown =
             |reply: &Reply| matches!(reply, Reply::Error(code, _) if code == "NOSCRIPT");
         if results.iter().any(is_unknown) {
-            self.send(&commands(true)).await
+            eval(true).await
         } else {
             Ok(results)
         }
