@@ -165,7 +165,7 @@ impl Target {
         let prefix = settings.get("prefix").unwrap_or(Space::DEFAULT_PREFIX);
         let space = Space::new(prefix);
         // An empty prefix is shared with other libraries, whose locks leave no trace in the counter.
-        let has_recovery = parse_recovery(settings)? && !prefix.is_empty();
+        let has_recovery = settings.wants_recovery()? && !prefix.is_empty();
 
         Ok(Target {
             address,
@@ -364,15 +364,6 @@ fn parse_replicas(settings: &Settings<'_>) -> Result<Confirmation, Error> {
         Ok(0) => Ok(Confirmation::None),
         Ok(count) => Ok(Confirmation::Replicas(count)),
         Err(_) => Err(settings.invalid("replicas", "auto, or a number from 0 to 255")),
-    }
-}
-
-pub(crate) fn parse_recovery(settings: &Settings<'_>) -> Result<bool, Error> {
-    let text = settings.get("recovery").unwrap_or("on");
-    match &*text.trim_matches([' ', '"', '\'']).to_ascii_lowercase() {
-        "on" | "true" | "1" => Ok(true),
-        "off" | "false" | "0" => Ok(false),
-        _ => Err(settings.invalid("recovery", "on or off")),
     }
 }
 
