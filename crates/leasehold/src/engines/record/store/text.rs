@@ -20,14 +20,10 @@ const EDITS_MARK: &str = r#"{"edits":1,"#;
 /// Starts the JSON of any other client.
 const NO_EDITS_MARK: &str = r#"{"edits":0,"#;
 
-/// Says that the client backs off from an overloaded lock. It is a part of the stored format:
-/// without it, other clients on the store may stop backing off, so as not to be starved.
-const YIELDS_MARK: &str = r#""yields":1,"#;
-
 pub(crate) fn client_line(client: u64, info: &ClientInfo, edits: bool) -> String {
     let json = serde_json::to_string(info).expect("strings and a number serialize to JSON");
     let mark = if edits { EDITS_MARK } else { NO_EDITS_MARK };
-    format!("i {client:016x} {json}\n").replacen('{', &[mark, YIELDS_MARK].concat(), 1)
+    format!("i {client:016x} {json}\n").replacen('{', mark, 1)
 }
 
 /// Parses a stored record.
