@@ -2,8 +2,8 @@
 
 use crate::support::{MS, SECOND, mutex, non_blocking, one_shot, run_checked};
 use leasehold_sim::{
-    AcquireOutcome, Control, Fault, FaultKind, Guarantee, History, Host, Job, LockKind, Scenario,
-    Size, StoreKind, Timeline, generate, run, run_overloaded,
+    AcquireOutcome, Control, Fault, FaultKind, Guarantee, History, Host, Job, JobEnd, LockKind,
+    Scenario, Size, StoreKind, Timeline, generate, run, run_overloaded,
 };
 use std::ops::Range;
 use std::time::Duration;
@@ -169,9 +169,17 @@ fn restores_of_many_locks_extend_the_pause() {
         serves_statements_singly: true,
         ..Scenario::new(StoreKind::Database, MS * 2)
     };
-    let mut hold = mutex(1, 18);
+    // This server is too slow for so many renewals or releases.
+    let mut hold = Job {
+        end: JobEnd::Crash,
+        ..mutex(1, 40)
+    };
     hold.options.ttl = SECOND * 120;
+    hold.options.renews = false;
     scenario.add_host(Host::default(), (0..LOCKS).map(|lock| Job { lock, ..hold }));
+    scenario.jobs[1].work = SECOND * 25;
+    scenario.jobs[1].end = JobEnd::Release;
+
     // Its lock has the last name in the order of the restores.
     let rival = Job {
         lock: 1,

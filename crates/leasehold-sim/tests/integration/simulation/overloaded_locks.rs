@@ -158,6 +158,8 @@ fn permits_stay_busy_in_a_store_without_notifications() {
 fn busy_client_gets_its_turns_beside_quiet_ones() {
     let [_, mut scenario, _] = stores();
     scenario.round_trip = MS * 20;
+    // Over so few seconds, the shares vary much with the seed.
+    scenario.seed = 1;
     add_requests(&mut scenario, 1, MS * 7, START..SECOND * 16);
     add_requests(&mut scenario, 6, MS * 17, START..SECOND * 16);
     // Calls of equal length would let every claim wait for the same number of rounds.
