@@ -52,7 +52,7 @@ impl Driver {
 
     /// Like [`Driver::wake`], and returns what is left of `limit`.
     pub(super) async fn wake_within(&self, resource: &ResourceName, limit: WaitLimit) -> WaitLimit {
-        let Some(attempt) = self.engine.wake(Some(resource)) else {
+        let Some(attempt) = self.engine.wake_for_claim(resource) else {
             return limit;
         };
         let timeout = match limit {

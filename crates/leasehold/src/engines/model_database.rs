@@ -320,10 +320,13 @@ impl RecoverableDatabase for SimulatedOpener {
         }
     }
 
-    async fn identify_primary(self: &Arc<Self>) -> Option<String> {
-        let pool = SimulatedPool::new()?;
-        self.query_on(pool, Statement::Connect).await.ok()?;
-        Some(self.identify(pool).await.ok()?.0)
+    async fn has_new_primary(self: &Arc<Self>, _: &SimulatedPool) -> bool {
+        let Some(pool) = SimulatedPool::new() else {
+            return false;
+        };
+        let is_connected = self.query_on(pool, Statement::Connect).await.is_ok();
+        let is_other = |(identity, _): (String, _)| self.claims.recovery.is_other_server(&identity);
+        is_connected && self.identify(pool).await.is_ok_and(is_other)
     }
 
     async fn raise_counter_above(&self, pool: &SimulatedPool, token: u64) -> Result<(), Error> {

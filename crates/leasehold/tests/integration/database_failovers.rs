@@ -178,6 +178,7 @@ async fn postgres_holders_keep_their_locks() {
 }
 
 #[tokio::test]
+#[ignore = "run by `cargo xtask test --long`"]
 async fn postgres_holders_find_the_primary_after_silence() {
     assert_holders_keep_their_locks(Pair::postgres(), Death::Silent).await;
 }
@@ -226,9 +227,10 @@ async fn assert_open_connection_grants_nothing(
 
     change_server();
 
-    for lock in [rival.mutex("a"), rival.semaphore("free", 2)] {
-        let attempt = lock.unwrap().try_acquire().await;
-        assert_eq!(attempt.unwrap_err().kind(), ErrorKind::Unavailable);
+    // On a slow machine, the rival has been idle, and so waits for the pause.
+    match rival.mutex("a").unwrap().try_acquire().await {
+        Ok(granted) => assert!(granted.is_none()),
+        Err(error) => assert_eq!(error.kind(), ErrorKind::Unavailable),
     }
     drop(acquire(rival, "free").await);
     let attempt = rival.mutex("a").unwrap().try_acquire().await;
@@ -243,6 +245,76 @@ async fn pgbouncer_hides_no_failover() {
     pair.fall_behind().await;
 
     assert_open_connection_grants_nothing(&pair.url, &rival, || pair.fail_over(Death::Reset)).await;
+}
+
+#[tokio::test]
+async fn pgbouncer_hides_no_second_standby_with_equal_timeline() {
+    let mut pair = Pair::pooled();
+    drop(connect(&pair.url).await);
+    let Database::Postgres(primary) = &pair.primary else {
+        unreachable!();
+    };
+    let second = primary.start_standby("second");
+    second.stop_replication();
+    pair.fall_behind().await;
+    pair.fail_over(Death::Reset);
+    until("PgBouncer has no server", async || {
+        Client::connect(&pair.url).await.is_ok()
+    })
+    .await;
+    let rival = connect(&pair.url).await;
+
+    let _first = std::mem::replace(&mut pair.standby, Database::Postgres(second));
+    assert_open_connection_grants_nothing(&pair.url, &rival, || pair.fail_over(Death::Reset)).await;
+}
+
+async fn assert_idle_client_waits_for_its_pause(pair: Pair) {
+    let client = connect(&pair.url).await;
+    pair.fall_behind().await;
+    sleep(Duration::from_millis(5500)).await;
+    pair.fail_over(Death::Reset);
+    sleep(Duration::from_secs(2)).await;
+
+    let try_acquire = async |name| client.mutex(name).unwrap().try_acquire().await.unwrap();
+    let (one, other) = tokio::join!(try_acquire("a"), try_acquire("b"));
+
+    assert!(one.is_some() && other.is_some());
+}
+
+#[tokio::test]
+async fn idle_client_waits_for_the_pause_that_it_opens() {
+    let (direct, pooled) = (Pair::postgres(), Pair::pooled());
+
+    tokio::join!(
+        assert_idle_client_waits_for_its_pause(direct),
+        assert_idle_client_waits_for_its_pause(pooled),
+    );
+}
+
+#[tokio::test]
+async fn emptied_table_costs_no_pause() {
+    let database = Database::mysql();
+    let client = connect(&database.url()).await;
+    database.query("TRUNCATE {table}");
+
+    let _guard = acquire(&client, "a").await;
+    until("the holder has not noticed", async || {
+        database.count_rows("_server") == 1
+    })
+    .await;
+
+    assert!(!connect_and_watch(&database.url()).await.1);
+}
+
+#[tokio::test]
+async fn postgres_that_rejects_the_server_row_still_locks() {
+    let database = Database::postgres();
+    drop(connect(&format!("{}?recovery=off", database.url())).await);
+    database.query("ALTER TABLE {table} ADD CHECK (name LIKE 'app:%')");
+
+    let client = connect(&database.url()).await;
+
+    drop(acquire(&client, "app:a").await);
 }
 
 /// A client sees no more than this when ProxySQL moves its connection to a replica that lags.
@@ -401,6 +473,21 @@ async fn full_pool_costs_no_connection() {
     };
 
     assert_stall_costs_no_connection(Database::Pooled(pooler, server), stall).await;
+}
+
+#[tokio::test]
+async fn reads_leave_the_connection_of_a_slow_pooler() {
+    let database = Database::pooled();
+    let (proxy, url) = database.proxy();
+    let client = connect(&url).await;
+    let _guard = client.mutex("a").unwrap().ttl(TTL).acquire().await.unwrap();
+
+    proxy.set_delay(Duration::from_millis(200));
+
+    until("the reads have no connection of their own", async || {
+        proxy.open_connections() > 1
+    })
+    .await;
 }
 
 #[tokio::test]

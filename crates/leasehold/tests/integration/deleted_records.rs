@@ -70,7 +70,7 @@ async fn assert_holders_lose_deleted_locks(
 }
 
 async fn assert_renewals_insert_nothing(database: Database) {
-    // Without the server row, the holders would open a recovery.
+    // Without the server row, the holders would restore their locks.
     let sql = "DELETE FROM {table} WHERE name NOT LIKE '_server'";
     let delete = |_: &[&str]| drop(database.query(sql));
     assert_renewals_create_nothing(&database.url(), delete).await;

@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 const RESET_SEQUENCE: &str = "TRUNCATE leasehold.lock; SELECT setval('leasehold.version', 1)";
 
-/// A holder that finds its table emptied would open a recovery, which also raises the counter.
+/// A holder that finds its table emptied would reconnect, which also raises the counter.
 async fn connect_without_recovery(url: &str) -> Client {
     Client::connect(&format!("{url}?recovery=off"))
         .await

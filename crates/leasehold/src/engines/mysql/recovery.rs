@@ -81,12 +81,13 @@ impl RecoverableDatabase for MysqlOpener {
         may_have_quota
     }
 
-    async fn identify_primary(self: &Arc<Self>) -> Option<String> {
+    async fn has_new_primary(self: &Arc<Self>, _: &Session) -> bool {
         let identify = |mut conn: QuitOnDrop, _| async move {
             let identity = read_identity(&mut conn).await;
             identity.ok_or_else(|| Error::unavailable("the server is not the primary"))
         };
-        self.try_addresses(identify).await.ok()
+        let identity = self.try_addresses(identify).await;
+        identity.is_ok_and(|identity| self.claims.recovery.is_other_server(&identity))
     }
 
     async fn raise_counter_above(&self, session: &Session, token: u64) -> Result<(), Error> {

@@ -9,6 +9,7 @@ use crate::engines::record::support::link::drive;
 use crate::engines::record::support::monitor::{RecoverableDatabase, first_write};
 use crate::error::{Error, ErrorKind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
@@ -34,15 +35,18 @@ impl PgOpener {
             identity.ok_or_else(|| Error::unavailable("the server accepts no writes"))?;
 
         let mut stored = parse_row(&row)?;
-        if let Some(write) = first_write(&self.claims, &identity, &stored) {
+        if let Some(write) = first_write(&self.claims, row_identity(&identity), &stored) {
             let written = statements::write_unprepared(session, &write).await;
             stored = parse_row(&query_row(session, &session.sql.server_row).await?)?;
 
             match written {
                 // The write may have failed because another client was first.
                 _ if stored.version != write.version => {}
-                // The first request reports that.
-                Err(error) if error.kind() == ErrorKind::Permission => {
+                // The user may not write, or a constraint or a trigger does not allow this row.
+                Err(error)
+                    if error.kind() == ErrorKind::Permission
+                        || write.version == 0 && error.kind() != ErrorKind::Unavailable =>
+                {
                     recovery.on_hidden_identity();
                     return Ok(Some(row));
                 }
@@ -50,7 +54,7 @@ impl PgOpener {
             }
         }
 
-        self.claims.on_connect(&identity, &stored)?;
+        self.claims.on_connect(row_identity(&identity), &stored)?;
         session.sql.require_identity(&identity);
         session.identity = Some(identity);
         Ok(Some(row))
@@ -64,9 +68,18 @@ impl RecoverableDatabase for PgOpener {
         is_same_server.then(|| parse_row(&row)).transpose()
     }
 
-    async fn identify_primary(self: &Arc<Self>) -> Option<String> {
-        let (session, io) = self.find_primary().await.ok()?;
-        drive(session.disclosed_text(sql::IDENTITY), io).await?
+    async fn has_new_primary(self: &Arc<Self>, old: &Session) -> bool {
+        let Ok((session, io)) = self.find_primary().await else {
+            return false;
+        };
+        let identity = drive(session.disclosed_text(sql::IDENTITY), io)
+            .await
+            .flatten();
+        identity.is_some() && identity != old.identity
+    }
+
+    fn is_pooled(&self) -> bool {
+        !self.is_direct.load(Ordering::Acquire)
     }
 
     async fn raise_counter_above(&self, session: &Session, token: u64) -> Result<(), Error> {
@@ -75,6 +88,14 @@ impl RecoverableDatabase for PgOpener {
         raised
             .map(drop)
             .map_err(|error| errors::statement_error(error, &session.sql))
+    }
+}
+
+/// The server row omits the start time of a server that flushes, whose restart needs no pause.
+fn row_identity(identity: &str) -> &str {
+    match identity.split_once(' ') {
+        Some((timeline, rest)) if rest.ends_with(" flushes") => timeline,
+        _ => identity,
     }
 }
 

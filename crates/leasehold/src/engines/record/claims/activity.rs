@@ -10,6 +10,9 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
+/// A client counts as idle after this time without work. A watch reads more often than that.
+pub(crate) const IDLE_DELAY: Duration = Duration::from_secs(5);
+
 /// The work of one client besides its claims.
 #[derive(Debug)]
 pub(crate) struct Activity {

@@ -76,11 +76,17 @@ impl Recovery {
     pub(crate) fn replacement(&self, identity: &str, stored: &Stored) -> Option<String> {
         let pause = match ServerRow::parse(stored) {
             Some(row) if row.identity == identity && !self.shows_loss(stored) => return None,
-            // The table is new, or only earlier versions have used it.
-            None if !self.has_epoch() => Duration::ZERO,
+            // The table is new or was emptied, or only earlier versions have used it.
+            None if !self.is_other_server(identity) => Duration::ZERO,
             _ => PAUSE,
         };
         Some(ServerRow::first_text(identity, pause))
+    }
+
+    /// True if this client has known a server with another identity.
+    pub(crate) fn is_other_server(&self, identity: &str) -> bool {
+        self.epoch()
+            .is_some_and(|known| known.row.identity != identity)
     }
 
     /// True if the server has lost the row that this client knows, and no recovery is open yet.

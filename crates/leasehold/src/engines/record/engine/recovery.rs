@@ -8,7 +8,7 @@ use super::execute::or_errors;
 use super::locks::Locks;
 use super::restore::{Reading, execute_paused};
 use super::sweep::FREE_RECORD_TTL;
-use crate::engine::{Event, Operation, Reply, Request};
+use crate::engine::{Event, FirstPause, Operation, Reply, Request};
 use crate::engines::record::claims::recovery::pause_error;
 use crate::engines::record::claims::{CachedRecord, KnownHold};
 use crate::engines::record::store::server_row::{MIN_PAUSE_LEFT, ServerRow};
@@ -31,6 +31,9 @@ const MIN_PAUSE_FOR_BACKLOG: Duration = Duration::from_secs(6);
 
 /// The timeout of each step, after which the store checks its connections.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A pool that is busy delays an idle client's call by no more than this.
+const WAKE_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -203,6 +206,20 @@ impl Locks {
             }
             reply => to_reply(reply, request, version),
         }
+    }
+
+    /// An idle client finds a failover only at its next call, which then opens the recovery itself,
+    /// perhaps hours later. So that pause is a part of connecting, like a client's first one.
+    pub(super) async fn await_recovery(&self, must_check: bool) {
+        if must_check && let Some(store) = self.recovery_store() {
+            // After a new server, the second check waits for the connection that replaces this one.
+            let checked = Runtime::timeout(WAKE_CHECK_TIMEOUT, store.check_server()).await;
+            if checked.is_some_and(|result| result.is_err()) {
+                self.runtime.sleep(RETRY_DELAY).await;
+                Runtime::timeout(STEP_TIMEOUT, store.check_server()).await;
+            }
+        }
+        self.claims.await_first_pause(&FirstPause::default()).await;
     }
 
     /// Takes part in each recovery. Never completes.

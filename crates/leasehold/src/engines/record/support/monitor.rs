@@ -6,7 +6,7 @@
 
 use super::batch::{BatchDatabase, Batcher};
 use super::batch_statement::Statement;
-use super::link::STEP_TIMEOUT;
+use super::link::{Link, STEP_TIMEOUT};
 use crate::engines::record::claims::Claims;
 use crate::engines::record::claims::recovery::pause_error;
 use crate::engines::record::store::server_row::ServerRow;
@@ -21,6 +21,9 @@ use leasehold_core::recovery::PING_INTERVAL;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
+
+/// Once a pooler has delayed a read for longer, the reads get a connection of their own.
+const MAX_POOL_DELAY: Duration = Duration::from_millis(250);
 
 /// How often the end of a pause is checked while that fails.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -39,8 +42,16 @@ pub(crate) trait RecoverableDatabase: BatchDatabase {
         async { false }
     }
 
-    /// Returns the identity of the primary, from a connection of its own. Writes nothing.
-    fn identify_primary(self: &Arc<Self>) -> impl Future<Output = Option<String>> + Send;
+    /// True if a connection of its own reaches another primary than `session` has. Writes nothing.
+    fn has_new_primary(
+        self: &Arc<Self>,
+        session: &Self::Session,
+    ) -> impl Future<Output = bool> + Send;
+
+    /// See [`RecoveryStore::is_pooled`].
+    fn is_pooled(&self) -> bool {
+        false
+    }
 
     /// See [`RecoveryStore::raise_counter_above`].
     fn raise_counter_above(
@@ -63,6 +74,10 @@ impl<D: RecoverableDatabase> RecoveryStore for Arc<Batcher<D>> {
         self.execute(Statement::in_recovery(name, change)).await
     }
 
+    fn is_pooled(&self) -> bool {
+        self.database.is_pooled()
+    }
+
     async fn check_server(&self) -> Result<(), Error> {
         if !self.claims.recovery.has_epoch() {
             return Ok(());
@@ -77,6 +92,7 @@ impl<D: RecoverableDatabase> RecoveryStore for Arc<Batcher<D>> {
 
     async fn monitor(&self) {
         let recovery = &self.claims.recovery;
+        let mut is_pool_busy = false;
         loop {
             while !self.needs_checks() {
                 recovery.needs_checks.notified().await;
@@ -90,7 +106,17 @@ impl<D: RecoverableDatabase> RecoveryStore for Arc<Batcher<D>> {
                 None => PING_INTERVAL,
             };
             self.runtime.sleep(delay).await;
-            self.check_or_find_primary().await;
+
+            // Behind a pooler, a renewal would wait for the read's turn, and then for its own.
+            let link = if is_pool_busy && !recovery.is_paused() {
+                self.spare_link()
+            } else {
+                self.link()
+            };
+            let started_at = self.runtime.now();
+            self.check_or_find_primary(link).await;
+            is_pool_busy |=
+                self.is_pooled() && self.runtime.now().since(started_at) > MAX_POOL_DELAY;
         }
     }
 }
@@ -100,14 +126,14 @@ impl<D: RecoverableDatabase> Batcher<D> {
         self.claims.recovery.is_paused() || self.claims.holds_any_lock()
     }
 
-    async fn check_or_find_primary(&self) {
+    async fn check_or_find_primary(&self, link: &Link<D::Session>) {
         let (responded, mut response) = oneshot::channel::<()>();
 
         // A link that is down reads the row when it connects, and one that sleeps must not wake.
         let check = async {
             while self.needs_checks()
                 && self.claims.recovery.has_epoch()
-                && let Some(session) = self.link().open_session()
+                && let Some(session) = link.open_session()
             {
                 let pinging = self.ping(&session);
                 if Runtime::timeout(STEP_TIMEOUT, pinging).await.is_some() {
@@ -117,12 +143,12 @@ impl<D: RecoverableDatabase> Batcher<D> {
             drop(responded);
         };
 
-        // No search is cancelled, since MySQL counts an aborted login against the client's host.
+        // A response cancels no search, since MySQL counts an aborted login against its host.
         let search = async {
             let mut due = self.runtime.now() + PING_INTERVAL;
             while self.runtime.timeout_at(due, &mut response).await.is_none() {
                 due = self.runtime.now() + PING_INTERVAL;
-                self.find_new_primary().await;
+                self.find_new_primary(link).await;
             }
         };
         join(check, search).await;
@@ -153,15 +179,14 @@ impl<D: RecoverableDatabase> Batcher<D> {
         Ok(())
     }
 
-    async fn find_new_primary(&self) {
-        let identifying = self.database.identify_primary();
-        let identity = dial::with_stall_timeout(&self.runtime, STEP_TIMEOUT, identifying).await;
+    async fn find_new_primary(&self, link: &Link<D::Session>) {
+        let Some(session) = link.open_session() else {
+            return;
+        };
 
-        let recovery = &self.claims.recovery;
-        if let (Some(Some(identity)), Some(known)) = (identity, recovery.epoch())
-            && identity != known.row.identity
-        {
-            recovery.moved.notify_waiters();
+        let searching = self.database.has_new_primary(&session);
+        if dial::with_stall_timeout(&self.runtime, STEP_TIMEOUT, searching).await == Some(true) {
+            self.claims.recovery.moved.notify_waiters();
         }
     }
 }
