@@ -119,18 +119,55 @@ fn subscriber_survives_doctor_and_the_first_lock() {
     let schemas = "SELECT count(*) FROM pg_namespace WHERE nspname = 'leasehold'";
     assert_eq!(primary.query(schemas), ["0"]);
 
-    paste(report.remedy(PUBLICATION), &subscriber);
     let run = || dir.output(&["run", "a", "--url", &url, "--", "true"]);
+    let refused = run();
+    assert_eq!(code(&refused), 64, "{refused:?}");
+    let message = err(&refused);
+    assert!(message.contains("publication warehouse"), "{message}");
+    assert_eq!(primary.query(schemas), ["0"]);
+
+    paste(report.remedy(PUBLICATION), &subscriber);
+    primary.query(&message[message.rfind("CREATE SCHEMA").unwrap()..]);
     let first = run();
-    assert_eq!(code(&first), 0, "{first:?}");
-    assert!(err(&first).contains("publication warehouse"), "{first:?}");
-    assert_eq!(err(&run()), "");
+    assert_eq!((code(&first), &*err(&first)), (0, ""));
 
     let report = run_doctor(&dir, &url);
     assert_eq!(report.severity(PUBLICATION), "note");
     assert_eq!(report.severity("lock.mutex"), "ok");
     primary.query("INSERT INTO orders VALUES (1)");
     wait_for_row(&subscriber, "SELECT count(*) FROM orders", "1");
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+fn table_is_created_unless_a_subscriber_could_get_its_rows() {
+    const ALL_TABLES: &str = "CREATE PUBLICATION warehouse FOR ALL TABLES";
+    let dir = TestDir::new();
+    let server = PostgresServer::start_with(&["wal_level=logical"]);
+    let exit_code = |url: &str| code(&dir.output(&["run", "a", "--url", url, "--", "true"]));
+    let in_schema = |schema: &str| exit_code(&format!("{}?lock_schema={schema}", server.url()));
+    let add_slot = |plugin: &str| {
+        server.query(&format!(
+            "SELECT pg_create_logical_replication_slot('{plugin}', '{plugin}')"
+        ))
+    };
+
+    server.query(ALL_TABLES);
+    assert_eq!(in_schema("without_slot"), 0);
+    add_slot("test_decoding");
+    assert_eq!(in_schema("with_other_plugin"), 0);
+
+    add_slot("pgoutput");
+    assert_eq!(in_schema("published"), 64);
+    assert_eq!(in_schema("without_slot"), 0);
+    server.query("CREATE DATABASE other");
+    assert_eq!(exit_code(&format!("{}?dbname=other", server.url())), 0);
+
+    server.query("ALTER PUBLICATION warehouse SET (publish = 'truncate')");
+    assert_eq!(in_schema("without_rows"), 0);
+    server.query("CREATE PUBLICATION shop FOR TABLES IN SCHEMA public");
+    assert_eq!(in_schema("outside"), 0);
+    assert_eq!(in_schema("public"), 64);
 }
 
 #[test]

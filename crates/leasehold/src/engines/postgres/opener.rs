@@ -324,6 +324,11 @@ impl PgOpener {
             raised => return raised.map_err(to_error),
         }
 
+        let published_by = publications::find(session).await;
+        if let Some(names) = &published_by {
+            publications::protect_subscribers(session, names).await?;
+        }
+
         let mut created = session.execute(&sql.create_tables()).await;
         if created.as_ref().is_err_and(errors::is_missing_schema) {
             created = session.execute(&sql.create_schema()).await;
@@ -335,7 +340,7 @@ impl PgOpener {
 
         created.map_err(|error| errors::create_error(error, session))?;
         self.created.store(true, Ordering::Relaxed);
-        if let Some(names) = publications::find(session).await {
+        if let Some(names) = published_by {
             self.publications.get_or_init(|| names);
         }
 

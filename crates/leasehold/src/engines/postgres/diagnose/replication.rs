@@ -143,20 +143,18 @@ pub(super) fn check_publications(names: &str, has_table: bool, sql: &Sql) -> Fin
     );
     let risk = "A subscriber that lacks the lock table stops replicating all tables, and this server keeps its WAL until the disk is full. A change-data-capture client needs no such table.";
 
-    let finding = if has_table {
-        Finding::note(id, "the lock table is published", observed).means(risk)
-    } else {
-        Finding::warning(
-            id,
-            "the first lock would create a published table",
-            observed,
-        )
-        .means(format!("{risk} This check has created nothing."))
-    };
-    finding.remedy(format!(
-        "# on each subscriber, not on this server:\npsql -c {}",
-        quoted(&sql.ddl())
-    ))
+    let on_subscribers = format!("# on each subscriber:\npsql -c {}", quoted(&sql.ddl()));
+    if has_table {
+        return Finding::note(id, "the lock table is published", observed)
+            .means(risk)
+            .remedy(on_subscribers);
+    }
+
+    Finding::warning(id, "the lock table would be published", observed)
+        .means(format!(
+            "{risk} While this database has a pgoutput slot, no client creates the table, and its error has the SQL for this server. This check has created nothing."
+        ))
+        .remedy(on_subscribers)
 }
 
 #[cfg(test)]

@@ -2,5 +2,5 @@
 SELECT pubname::text FROM pg_publication
 JOIN pg_publication_namespace ON pnpubid = pg_publication.oid
 JOIN pg_namespace ON pg_namespace.oid = pnnspid
-WHERE nspname = $1
+WHERE nspname = $1 AND (pubinsert OR pubupdate OR pubdelete)
 ORDER BY 1
