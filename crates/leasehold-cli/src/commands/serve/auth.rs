@@ -15,7 +15,14 @@ use subtle::ConstantTimeEq;
 
 const MIN_TOKEN_CHARS: usize = 16;
 
-const PROXY_HEADERS: [&str; 2] = ["forwarded", "x-forwarded-for"];
+/// Any of these shows that a request has passed a proxy, and so may come from another host.
+const PROXY_HEADERS: [&str; 5] = [
+    "forwarded",
+    "via",
+    "x-forwarded-for",
+    "x-forwarded-proto",
+    "x-real-ip",
+];
 
 /// An alternative to `Authorization`, which a proxy with basic authentication uses itself.
 const TOKEN_HEADER: &str = "x-leasehold-token";
@@ -333,10 +340,16 @@ mod tests {
         assert_eq!(check(None, "127.0.0.1:5", &[]), 200);
         assert_eq!(check(None, "[::ffff:127.0.0.1]:5", &[]), 200);
         assert_eq!(check(None, "10.0.0.7:5", &[]), 403);
-        assert_eq!(
-            check(None, "127.0.0.1:5", &[("x-forwarded-for", "10.0.0.7")]),
-            403
-        );
+        for header in [
+            ("forwarded", "for=10.0.0.7"),
+            ("via", "1.1 proxy"),
+            ("x-forwarded-for", "10.0.0.7"),
+            ("x-forwarded-proto", "https"),
+            ("x-real-ip", "10.0.0.7"),
+        ] {
+            assert_eq!(check(None, "127.0.0.1:5", &[header]), 403, "{header:?}");
+            assert_eq!(check(Some(TOKEN), "127.0.0.1:5", &[header, valid[0]]), 200);
+        }
         assert_eq!(check(Some(TOKEN), "10.0.0.7:5", &[]), 401);
         assert_eq!(
             check(
