@@ -479,7 +479,7 @@ fn encode_path(path: &Path) -> String {
         }
     }
     // That would look like a variable that was not expanded.
-    text.replace("${", "%24{")
+    text.replace("${", "%24{").replace("$(", "%24(")
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use crate::output::fault::Fault;
 use crate::output::stderr::print_message;
 use leasehold::url::Url;
+use std::io::{BufRead, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -112,7 +113,18 @@ fn read_text(file: &Path) -> Result<String, String> {
         .read_until(b'\n', &mut text)
         .map_err(|error| error.to_string())?;
 
-    if starts_with_keyword(&String::from_utf8_lossy(&text)) {
+    let first_line = String::from_utf8_lossy(&text).into_owned();
+    let is_env_file = if is_blank_or_comment(&first_line) && file.is_file() {
+        let mut lines = reader.by_ref().lines().map_while(Result::ok);
+        lines.any(|line| sets_variable(&line))
+    } else {
+        sets_variable(&first_line)
+    };
+    if is_env_file {
+        return Err("it is a .env file, but must contain only the URL: load that file into the environment to set LEASEHOLD_URL, or write the URL into a file of its own".into());
+    }
+
+    if starts_with_keyword(&first_line) {
         reader
             .read_to_end(&mut text)
             .map_err(|error| error.to_string())?;
@@ -124,6 +136,25 @@ fn read_text(file: &Path) -> Result<String, String> {
         return Err("it is not UTF-8 or UTF-16".to_owned());
     }
     Ok(text.into_owned())
+}
+
+fn is_blank_or_comment(line: &str) -> bool {
+    let line = line.trim_start_matches(|c: char| !c.is_ascii_graphic());
+    line.is_empty() || line.starts_with('#')
+}
+
+/// True for a line such as `NAME=value` or `export NAME=value`. No connection string starts like it.
+fn sets_variable(line: &str) -> bool {
+    let Some((name, _)) = line.split_once('=') else {
+        return false;
+    };
+    let name = name.trim_matches(|c: char| !c.is_ascii_graphic());
+    let name = name.strip_prefix("export ").unwrap_or(name).trim_start();
+
+    name.starts_with(|c: char| c.is_ascii_uppercase())
+        && name
+            .chars()
+            .all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_')
 }
 
 /// True if the line starts like a libpq string, such as `host=db`. No URL does.
@@ -160,6 +191,33 @@ mod tests {
             std::fs::write(file.path(), text).unwrap();
 
             assert_eq!(read_url(file.path()).unwrap().text(), url);
+        }
+    }
+
+    #[test]
+    fn env_file_is_named_as_the_cause() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+
+        for (text, is_env_file) in [
+            ("LEASEHOLD_URL=redis://:hunter2@h\n", true),
+            ("DEBUG=1\nLEASEHOLD_URL=redis://:hunter2@h\n", true),
+            ("\u{feff}# Settings\r\n\r\nS3_URL = \"s3://b\"\r\n", true),
+            ("\nexport LEASEHOLD_URL='redis://:hunter2@h'\n", true),
+            ("# The store\nredis://h\n", false),
+            ("redis://h?prefix=A\nNOTE=1\n", false),
+            ("REDIS://H?PREFIX=A\n", false),
+            ("host=h dbname=app\n", false),
+        ] {
+            std::fs::write(file.path(), text).unwrap();
+
+            let problem = read_url(file.path()).err().unwrap_or_default();
+
+            assert_eq!(
+                problem.contains(".env file"),
+                is_env_file,
+                "{text}: {problem}"
+            );
+            assert!(!problem.contains("hunter2"), "{problem}");
         }
     }
 

@@ -146,14 +146,37 @@ fn libpq_variable_matters_only_if_it_selects_other_locks() {
 }
 
 #[test]
+fn bare_variable_in_a_prefix_gets_a_warning() {
+    let dir = TestDir::new();
+    let server = Server::start(&dir, &[]);
+
+    let text = run_messages(&format!("{}&prefix=$STAGE:", server.url()), "");
+
+    assert_eq!(text.matches("contains $NAME").count(), 1, "{text}");
+}
+
+#[test]
+fn redis_user_with_a_blank_password_logs_in() {
+    let dir = TestDir::new();
+    let server = Server::start(&dir, &[]);
+    server.query("ACL SETUSER app on nopass ~* &* +@all");
+    let url_of = |user: &str| server.url().replace("//", &format!("//{user}:@"));
+
+    assert_eq!(run_messages(&url_of("default"), ""), "");
+    server.query("ACL SETUSER default off");
+    assert_eq!(run_messages(&url_of("app"), ""), "");
+}
+
+#[test]
 fn placeholder_is_an_error_unless_it_is_a_password_or_escaped() {
     let dir = TestDir::new();
     let server = Server::start(&dir, &[]);
-    server.query("ACL SETUSER app on >${x} ~* +@all");
+    server.query("ACL SETUSER app on >${x} >$(x) >$x ~* +@all");
     let url = format!("{}?prefix=${{STAGE}}:", server.plain_url());
 
     for text in [
         run_error(&url, ""),
+        run_error(&format!("{}?prefix=$(STAGE):", server.plain_url()), ""),
         run_error(&url, "LEASEHOLD_FALLBACK=local-unsafe"),
         run_error(
             &server.url(),
@@ -169,7 +192,12 @@ fn placeholder_is_an_error_unless_it_is_a_password_or_escaped() {
         "prefix={tag}:",
         "prefix=a$:",
         "prefix=%24{tag}",
+        "prefix=%24(tag)&recovery=off",
+        "prefix=%24tag&recovery=off",
+        "prefix=a$1(b)&recovery=off",
         "user=app&password=${x}",
+        "user=app&password=$(x)",
+        "user=app&password=$x",
     ] {
         assert_eq!(
             run_messages(&format!("{}?{options}", server.plain_url()), ""),

@@ -19,13 +19,15 @@ pub(crate) fn reject(url: &Url) -> Result<(), Error> {
         .options
         .retain(|option| !option.is("application_name"));
     let public = unlabelled.redacted();
-    if public
-        .split_once("${")
-        .is_some_and(|(_, rest)| rest.contains('}'))
-    {
-        return Err(Error::config(
-            "the URL contains an unexpanded ${…}, so its locks would not exclude those of clients that expand it: write the variable's value, or %24 for a literal $",
-        ));
+    for (start, end) in [("${", '}'), ("$(", ')')] {
+        if public
+            .split_once(start)
+            .is_some_and(|(_, rest)| rest.contains(end))
+        {
+            return Err(Error::config(format!(
+                "the URL contains an unexpanded {start}…{end}, so its locks would not exclude those of clients that expand it: write the variable's value, or %24 for a literal $"
+            )));
+        }
     }
 
     match database_mismatch(url) {
@@ -36,8 +38,27 @@ pub(crate) fn reject(url: &Url) -> Result<(), Error> {
 
 /// Returns the warning about a URL that [`reject`] accepts.
 pub(crate) fn warning(url: &Url) -> Option<String> {
+    if has_variable_in_prefix(url) {
+        return Some(
+            "the URL's prefix contains $NAME, so its locks do not exclude those of clients that expand it: write the variable's value, or %24 for a literal $".to_owned(),
+        );
+    }
+
     let (variable, message) = database_mismatch(url)?;
     (variable != DATABASE_VARIABLE).then_some(message)
+}
+
+/// True for `$NAME`, which may be a variable that nothing has expanded, or be meant as it is.
+fn has_variable_in_prefix(url: &Url) -> bool {
+    let prefix = match url.scheme {
+        Scheme::ZooKeeper | Scheme::Objects => &url.path,
+        _ => url.option("prefix").unwrap_or_default(),
+    };
+    let starts_name = |c: char| c.is_ascii_alphabetic() || c == '_';
+    prefix
+        .split('$')
+        .skip(1)
+        .any(|rest| rest.starts_with(starts_name))
 }
 
 /// Returns the variable by which libpq would complete a PostgreSQL URL with another database than

@@ -164,6 +164,7 @@ impl Target {
         };
         let password = password
             .flatten()
+            .filter(|password| !password.is_empty())
             .or_else(|| host.minimal.get_password().map(Into::into));
         let password = password.or_else(from_file);
 
@@ -229,10 +230,13 @@ fn common_config(settings: &Settings<'_>, env: impl Fn(&str) -> Option<String>) 
     let name = settings
         .get("user")
         .map_or_else(|| decode(name), |name| Some(name.to_owned()))?;
-    let password = password.map(|password| percent_decode_str(password).collect::<Vec<u8>>());
-    let password = password
-        .or_else(|| settings.get("password").map(Into::into))
-        .or_else(|| env("PGPASSWORD").map(Into::into));
+    // As in libpq, a blank password counts as none.
+    let passwords: [Option<Vec<u8>>; 3] = [
+        password.map(|password| percent_decode_str(password).collect()),
+        settings.get("password").map(Into::into),
+        env("PGPASSWORD").map(Into::into),
+    ];
+    let password = passwords.into_iter().flatten().find(|one| !one.is_empty());
 
     let path = settings.url.path.strip_prefix('/').unwrap_or_default();
     let path = decode(path.strip_suffix('/').unwrap_or(path))?;
@@ -511,6 +515,8 @@ mod tests {
                 "postgresql:///db?user=u&password=p%40ss",
                 "u:p@ss@localhost:5432/db",
             ),
+            ("postgres://u:@h/db", "u:secret@h:5432/db"),
+            ("postgres://u@h/db?password=", "u:secret@h:5432/db"),
             ("postgres://u:p@ss@h/db", "u:p@ss@h:5432/db"),
             ("postgres://u:p@h:7/db?host=/run", "u:p@/run/.s.PGSQL.7/db"),
             ("postgres://u:p@a:1,b/db", "u:p@a:1/db u:p@b:5432/db"),

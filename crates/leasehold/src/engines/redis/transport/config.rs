@@ -155,10 +155,12 @@ impl Target {
             _ => decode(encoded).map(Some),
         };
         let user = from_login(user, "user")?;
-        let password = from_login(password.unwrap_or_default(), "password")?;
+        // `USER:@` names a user without a password, who logs in with a blank one.
+        let blank = (user.is_some() && password == Some("")).then(String::new);
+        let password = from_login(password.unwrap_or_default(), "password")?.or(blank);
         if user.is_some() && password.is_none() && !credentials.is_set() {
             return Err(Error::config(
-                "the URL names a user but no password; a password alone is written redis://:PASSWORD@HOST",
+                "the URL names a user but no password; a password alone is written redis://:PASSWORD@HOST, and a user without one redis://USER:@HOST",
             ));
         }
 
