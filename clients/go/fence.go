@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"unicode"
 )
 
 // These statements create the table leasehold_fence. Run one once, or put it into a migration.
@@ -27,7 +28,7 @@ const (
 ) ENGINE=InnoDB`
 )
 
-// A test compares these statements with those of the Rust library.
+// All languages share these statements, and test them with suites/conformance/fences.txt.
 const (
 	// A holder may write if its token is larger than the stored one, or if the row has its own token
 	// and claim. For any other holder, this statement stores the token 0, which violates the table's
@@ -63,7 +64,7 @@ type PgxTx[Result any] interface {
 
 // FencePostgres makes a PostgreSQL transaction safe from stale holders. Call it before the
 // transaction's first read. It checks that the transaction is open, and runs one statement for each
-// lock of the hold.
+// lock of the hold, or four if its name is not ASCII.
 //
 // If a newer holder has written, the error matches [ErrStale], and you must roll back. Otherwise
 // newer holders wait until the transaction ends. A call outside a transaction, a reader, and a holder
@@ -146,25 +147,57 @@ func (h *Hold) fence(database Database, exec ExecFunc, count countFunc) error {
 	}
 
 	for _, name := range names {
-		if err := exec(writeStatement(database, name, tokens[name], h.claimOf(name))); err != nil {
+		if err := writeFence(database, exec, name, tokens[name], h.claimOf(name)); err != nil {
 			return explainFenceError(name, err)
 		}
 	}
 	return nil
 }
 
-// writeStatement spells the texts in hex, so that nothing in them can pass for a quote or a placeholder.
-func writeStatement(database Database, name string, token uint64, claim string) string {
+// writeFence spells the texts in hex, so that nothing in them can pass for a quote or a placeholder.
+func writeFence(database Database, exec ExecFunc, name string, token uint64, claim string) error {
 	if database == MySQL {
 		values := fmt.Sprintf("X'%x', %d, _ascii X'%x'", name, token, claim)
-		return strings.Replace(mysqlWrite, "?, ?, ?", values, 1)
+		return exec(strings.Replace(mysqlWrite, "?, ?, ?", values, 1))
 	}
 
-	// The server decodes a name that is passed as a parameter with the client's encoding. Using that
-	// here too gives the same name, and so the same row, whichever way a holder fences.
-	const text = "convert_from(decode('%x', 'hex'), pg_client_encoding())"
-	values := fmt.Sprintf(text+", %d, "+text, name, token, claim)
-	return strings.Replace(postgresWrite, "$1, $2, $3", values, 1)
+	decodedAs := func(encoding string) string {
+		const format = "convert_from(decode('%x', 'hex'), %s), %d, convert_from(decode('%x', 'hex'), 'UTF8')"
+		return strings.Replace(postgresWrite, "$1, $2, $3", fmt.Sprintf(format, name, encoding, token, claim), 1)
+	}
+	if isASCII(name) {
+		return exec(decodedAs("'UTF8'"))
+	}
+
+	// All languages share the row of the true name. But pgx leaves the session's encoding to the
+	// database. Unless that is UTF8, a holder that passes the name as a parameter, or that runs
+	// release 0.12, writes only a second row.
+	if err := execIfEncodable(exec, decodedAs("'UTF8'")); err != nil {
+		return err
+	}
+	return exec(decodedAs("pg_client_encoding()"))
+}
+
+func isASCII(text string) bool {
+	return !strings.ContainsFunc(text, func(r rune) bool { return r > unicode.MaxASCII })
+}
+
+// execIfEncodable skips a write if the database's encoding lacks a character of the name. No holder can
+// have written that row either.
+func execIfEncodable(exec ExecFunc, write string) error {
+	if err := exec("SAVEPOINT leasehold_encoding"); err != nil {
+		return err
+	}
+
+	err := exec(write)
+	// 22P05 is PostgreSQL's code for an untranslatable character. A rejection may quote it from the name.
+	if mentions(err, "22P05") && !isRejection(err) {
+		err = exec("ROLLBACK TO SAVEPOINT leasehold_encoding")
+	}
+	if err != nil {
+		return err
+	}
+	return exec("RELEASE SAVEPOINT leasehold_encoding")
 }
 
 // claimOf returns the claim of a lock. Only the grant of a set has Claims.
@@ -204,8 +237,12 @@ func shareOf(permits []int, shared *bool) share {
 // instead of the driver's error. The fence's table has only one such constraint.
 const gormCheckViolation = "violates check constraint"
 
+func isRejection(err error) bool {
+	return mentions(err, "a_newer_holder_has_written", "STALE a newer holder") || err.Error() == gormCheckViolation
+}
+
 func explainFenceError(name string, err error) error {
-	if mentions(err, "a_newer_holder_has_written", "STALE a newer holder") || err.Error() == gormCheckViolation {
+	if isRejection(err) {
 		why := `a newer holder has written. If every holder fails like this, see "Resetting fences" in the fencing guide`
 		return &LostError{name, ReasonStale, why}
 	}

@@ -282,6 +282,49 @@ def test_privileges_on_columns_are_enough(command: list[str], bank: Bank, url: s
         bank.query("DROP OWNED BY clerk", "DROP ROLE clerk")
 
 
+@pytest.fixture(scope="module")
+def latin1_url(url_of: UrlOf) -> str:
+    url = url_of("postgres")
+    Bank(url).query("CREATE DATABASE latin ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0")
+    return f"{url.rpartition('/')[0]}/latin"
+
+
+@cases(lambda layer, server: layer.language != "python" and server == "postgres")
+def test_all_languages_share_a_row_in_latin1(
+    case: tuple[Layer, str], programs: Programs, latin1_url: str, url: str
+) -> None:
+    layer, _ = case
+    bank = Bank(latin1_url)
+    bank.reset()
+
+    with closing(Teller(programs.command(layer, bank.url), url)) as teller:
+        assert teller.play("example", ["café"]) == "done", teller.detail
+        assert "café" in bank.tokens()
+
+        bank.record_holder("café")
+        assert teller.play("example", ["café"]) == "stale", teller.detail
+
+    assert bank.balance() == 90
+
+
+@pytest.mark.parametrize("name", ["café", "账户"], ids=["encodable", "not-encodable"])
+def test_go_also_fences_the_row_of_a_parameter_in_latin1(
+    programs: Programs, latin1_url: str, url: str, name: str
+) -> None:
+    bank = Bank(latin1_url)
+    bank.reset()
+    as_parameter = name.encode().decode("latin1")
+
+    with closing(Teller(programs.command(DATABASE_SQL, bank.url), url)) as teller:
+        assert teller.play("example", [name]) == "done", teller.detail
+        assert as_parameter in bank.tokens()
+
+        bank.record_holder(as_parameter)
+        assert teller.play("example", [name]) == "stale", teller.detail
+
+    assert bank.balance() == 90
+
+
 @cases(lambda layer, _server: layer.name.endswith(NODE_LAYERS_WITH_A_FUNCTION))
 def test_node_checks_a_function_without_results(
     case: tuple[Layer, str], command: list[str], bank: Bank, url: str
