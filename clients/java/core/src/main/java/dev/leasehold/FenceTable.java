@@ -109,20 +109,22 @@ public final class FenceTable {
 
   private static void write(Connection connection, SqlDialect dialect, Collection<Fence> fences)
       throws SQLException {
-    List<Fence> sorted = fences.stream().sorted(ORDER).toList();
+    List<FenceRow> rows =
+        fences.stream().sorted(ORDER).flatMap(fence -> FenceRow.of(fence, dialect)).toList();
     if (dialect == SqlDialect.MYSQL) {
-      MysqlSnapshot.requireCurrent(connection, sorted);
+      MysqlSnapshot.requireCurrent(connection, rows);
     }
 
     try (PreparedStatement statement = connection.prepareStatement(dialect.write)) {
-      for (Fence fence : sorted) {
-        execute(statement, fence);
+      for (FenceRow row : rows) {
+        execute(statement, row);
       }
     }
   }
 
-  private static void execute(PreparedStatement statement, Fence fence) throws SQLException {
-    statement.setString(1, fence.name());
+  private static void execute(PreparedStatement statement, FenceRow row) throws SQLException {
+    Fence fence = row.fence();
+    row.setResource(statement, 1);
     statement.setLong(2, fence.token());
     statement.setString(3, fence.claim());
 

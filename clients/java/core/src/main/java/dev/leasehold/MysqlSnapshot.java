@@ -32,19 +32,19 @@ final class MysqlSnapshot {
   /** The claim of a row that was created only to be locked. */
   private static final String NO_CLAIM = "";
 
-  private record Row(long token, String claim) {}
+  private record Values(long token, String claim) {}
 
   private MysqlSnapshot() {}
 
-  /** Throws if the snapshot is too old. It locks the rows of the fences in the given order. */
-  static void requireCurrent(Connection connection, List<Fence> fences) throws SQLException {
+  /** Throws if the snapshot is too old. It locks the rows in the given order. */
+  static void requireCurrent(Connection connection, List<FenceRow> rows) throws SQLException {
     try (Statement savepoint = connection.createStatement()) {
       savepoint.execute(SAVEPOINT);
 
       // No plain read may precede the locks. A transaction that has written would keep that
       // snapshot, and no check notices a further commit of the holder whose token it shows.
-      lockRows(connection, fences);
-      List<Fence> existing = withExistingRows(connection, fences);
+      lockRows(connection, rows);
+      List<FenceRow> existing = withExistingRows(connection, rows);
 
       // New rows need no check. If a rollback undid their insert, MariaDB would release their
       // locks, and MySQL would keep a gap lock, which blocks the fences of other names.
@@ -55,9 +55,9 @@ final class MysqlSnapshot {
       savepoint.execute(ROLLBACK);
 
       // A set can have both kinds of rows. An earlier holder may now create one that was new.
-      List<Fence> unchecked = fences.stream().filter(each -> !existing.contains(each)).toList();
+      List<FenceRow> unchecked = rows.stream().filter(each -> !existing.contains(each)).toList();
       if (!unchecked.isEmpty()) {
-        lockRows(connection, fences);
+        lockRows(connection, rows);
         check(connection, withExistingRows(connection, unchecked));
       }
     } catch (SQLException e) {
@@ -69,17 +69,19 @@ final class MysqlSnapshot {
     }
   }
 
-  /** Returns the fences whose locked rows a holder has written. */
-  private static List<Fence> withExistingRows(Connection connection, List<Fence> fences)
+  /** Returns the locked rows that a holder has written. */
+  private static List<FenceRow> withExistingRows(Connection connection, List<FenceRow> rows)
       throws SQLException {
-    List<Fence> existing = new ArrayList<>();
+    List<FenceRow> existing = new ArrayList<>();
 
     try (PreparedStatement statement = connection.prepareStatement(READ_ROW)) {
-      for (Fence fence : fences) {
-        statement.setString(1, fence.name());
-        try (ResultSet row = statement.executeQuery()) {
-          if (row.next() && !new Row(row.getLong(1), row.getString(2)).equals(newRow(fence))) {
-            existing.add(fence);
+      for (FenceRow row : rows) {
+        row.setResource(statement, 1);
+        Values ifNew = newValues(row.fence());
+
+        try (ResultSet found = statement.executeQuery()) {
+          if (found.next() && !new Values(found.getLong(1), found.getString(2)).equals(ifNew)) {
+            existing.add(row);
           }
         }
       }
@@ -87,33 +89,35 @@ final class MysqlSnapshot {
     return existing;
   }
 
-  private static void lockRows(Connection connection, List<Fence> fences) throws SQLException {
+  private static void lockRows(Connection connection, List<FenceRow> rows) throws SQLException {
     try (PreparedStatement statement = connection.prepareStatement(SqlDialect.MYSQL_LOCK_ROW)) {
-      for (Fence fence : fences) {
-        Row row = newRow(fence);
-        statement.setString(1, fence.name());
-        statement.setLong(2, row.token());
-        statement.setString(3, row.claim());
+      for (FenceRow row : rows) {
+        Values values = newValues(row.fence());
+        row.setResource(statement, 1);
+        statement.setLong(2, values.token());
+        statement.setString(3, values.claim());
         statement.executeUpdate();
       }
     }
   }
 
   /** No token is below the first, so its write passes only if the row already has its claim. */
-  private static Row newRow(Fence fence) {
-    return fence.token() > 1 ? new Row(fence.token() - 1, NO_CLAIM) : new Row(1, fence.claim());
+  private static Values newValues(Fence fence) {
+    return fence.token() > 1
+        ? new Values(fence.token() - 1, NO_CLAIM)
+        : new Values(1, fence.claim());
   }
 
-  private static void check(Connection connection, List<Fence> fences) throws SQLException {
+  private static void check(Connection connection, List<FenceRow> rows) throws SQLException {
     try (PreparedStatement check = connection.prepareStatement(SqlDialect.MYSQL_SNAPSHOT_CHECK)) {
-      for (Fence fence : fences) {
-        check.setString(1, fence.name());
-        check.setLong(2, fence.token());
-        check.setString(3, fence.name());
+      for (FenceRow row : rows) {
+        row.setResource(check, 1);
+        check.setLong(2, row.fence().token());
+        row.setResource(check, 3);
 
-        try (ResultSet row = check.executeQuery()) {
+        try (ResultSet result = check.executeQuery()) {
           // A driver that streams its results reports the error only here.
-          row.next();
+          result.next();
         }
       }
     }

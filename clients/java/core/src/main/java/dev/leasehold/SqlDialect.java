@@ -11,7 +11,7 @@ import java.util.Locale;
 import java.util.Objects;
 
 /**
- * The databases that can fence. A test compares their statements with the Rust library's.
+ * The databases that can fence. Tests compare their statements with the other languages'.
  *
  * <p>A holder may write if its token is larger than the stored one, or if the row has its own token
  * and claim. For any other holder, each statement fails with the name of the table's {@code CHECK}
