@@ -203,12 +203,13 @@ def test_the_guide_withdraws_unless_its_holder_is_stale(
         store.record_newer_holder()
 
 
-def run_shell_recipe(postgres: SqlStore, lock_server: LockServer) -> int:
+def run_shell_recipe(postgres: SqlStore, lock_server: LockServer, name: str = "account:7") -> int:
     (recipe,) = re.findall(r"```bash\n(.*?)```", GUIDE, re.DOTALL)
     path = f"{Path(find_program()).parent}:{os.environ['PATH']}"
     settings = {"PATH": path, "DATABASE_URL": postgres.url, "LEASEHOLD_URL": lock_server.url}
 
-    return subprocess.run(["bash", "-c", recipe], env=os.environ | settings).returncode
+    script = recipe.replace("account:7", name)
+    return subprocess.run(["bash", "-c", script], env=os.environ | settings).returncode
 
 
 def test_the_shell_recipe_rejects_a_stale_holder_until_a_reset(
@@ -223,3 +224,15 @@ def test_the_shell_recipe_rejects_a_stale_holder_until_a_reset(
 
     postgres.query(reset)
     assert (run_shell_recipe(postgres, lock_server), postgres.balance()) == (0, 80)
+
+
+def test_the_shell_recipe_fences_the_true_name_in_latin1(
+    postgres: SqlStore, lock_server: LockServer
+) -> None:
+    postgres.query("CREATE DATABASE latin ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0")
+    latin = SqlStore(f"{postgres.url.rpartition('/')[0]}/latin")
+    latin.reset(pieces=100)
+
+    assert run_shell_recipe(latin, lock_server, "café") == 0
+
+    assert latin.query("SELECT resource FROM leasehold_fence") == ["café"]
