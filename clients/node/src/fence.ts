@@ -1,4 +1,4 @@
-// Makes a database or a Redis value reject stale holders. A test compares the statements with Rust's.
+// Makes a database or a Redis value reject stale holders. All languages share the statements.
 
 import { InvalidRequestError, LockError, LostError } from "./errors.js";
 import { invalid, text } from "./options.js";

@@ -154,10 +154,8 @@ def test_drivers_get_the_parameters_in_their_style() -> None:
     ("file", "text"),
     [
         ("table.sql", POSTGRES_FENCE_TABLE),
-        ("write.sql", _fence.WRITE),
         ("mysql_table.sql", MYSQL_FENCE_TABLE),
         ("mysql_write.sql", Fence(7, "").mysql("a", "qmark").sql),
-        ("mysql_guarded_write.sql", re.sub(r"\$\d", "?", _fence.MYSQL_GUARDED_WRITE)),
         ("mysql_lock_row.sql", re.sub(r"\$\d", "?", _fence.MYSQL_LOCK_ROW)),
         ("mysql_snapshot_check.sql", re.sub(r"\$\d", "?", _fence.MYSQL_SNAPSHOT_CHECK)),
         ("write.lua", _fence.REDIS_WRITE),
@@ -187,8 +185,9 @@ def read_all(*patterns: str) -> str:
     ],
 )
 def test_the_other_languages_use_the_same_statements(sources: str) -> None:
+    """The writes themselves are compared in `test_fence_cases.py`."""
     code = read_all(sources)
-    statements = [POSTGRES_FENCE_TABLE, _fence.WRITE, MYSQL_FENCE_TABLE, _fence.MYSQL_GUARDED_WRITE]
+    statements = [POSTGRES_FENCE_TABLE, MYSQL_FENCE_TABLE]
     statements += [_fence.MYSQL_LOCK_ROW, _fence.MYSQL_SNAPSHOT_CHECK]
 
     # The scripts share all but their last line.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Generator
+from itertools import batched
 from typing import TypeVar
 
 from ._drivers import Database
@@ -11,6 +12,8 @@ from ._errors import LockError
 from ._fence import Fence
 
 T = TypeVar("T")
+
+_SQLITE_MAX_ARGUMENTS = 100
 
 Steps = Generator[str, object, T]
 """Yields each statement to execute. If that fails, the error is thrown into the generator."""
@@ -48,7 +51,9 @@ def literal(database: Database, text: str) -> str:
             return f"X'{text.encode().hex()}'"
         case "sqlite":
             # A blob would be read in the database's encoding, which may be UTF-16.
-            return " || ".join(f"char({ord(character)})" for character in text) or "''"
+            points = (str(ord(character)) for character in text)
+            calls = batched(points, _SQLITE_MAX_ARGUMENTS, strict=False)
+            return " || ".join(f"char({', '.join(each)})" for each in calls) or "''"
 
 
 def mentions(error: BaseException, pattern: str, handled: Handled) -> bool:
