@@ -5,16 +5,25 @@ from __future__ import annotations
 import asyncio
 import re
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import (
+    AsyncExitStack,
+    ExitStack,
+    asynccontextmanager,
+    closing,
+    contextmanager,
+    suppress,
+)
 from functools import cache, partial
 from typing import Any
 
+import asyncpg
 import psycopg
 import pytest
 from pymysql.cursors import Cursor, SSCursor
-from sqlalchemy import Column, Integer, MetaData, StaticPool, Table, create_engine
+from sqlalchemy import Column, Integer, MetaData, StaticPool, Table, create_engine, text
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, registry
 
 from builds import CLIENTS
@@ -455,6 +464,45 @@ def test_node_commits_nothing_without_await(command: list[str], bank: Bank, url:
 
     assert "was not awaited" in teller.detail
     assert bank.balance() == 100
+
+
+@asynccontextmanager
+async def async_transaction(driver: str, url: str) -> AsyncIterator[Any]:
+    """Yield what a fence takes, and commit unless the block raises."""
+    async with AsyncExitStack() as stack:
+        if driver == "asyncpg":
+            pool = await stack.enter_async_context(asyncpg.create_pool(url, min_size=0))
+            async with pool.acquire() as connection, connection.transaction():
+                yield connection
+        elif driver == "psycopg":
+            yield await stack.enter_async_context(await psycopg.AsyncConnection.connect(url))
+        else:
+            engine = create_async_engine(url.replace("postgres:", "postgresql+asyncpg:"))
+            stack.push_async_callback(engine.dispose)
+            source = async_sessionmaker(engine) if driver == "AsyncSession" else engine
+            yield await stack.enter_async_context(source.begin())
+
+
+@pytest.mark.parametrize("driver", ["asyncpg", "psycopg", "AsyncSession", "AsyncConnection"])
+def test_python_commits_nothing_without_await(url_of: UrlOf, locks: Locks, driver: str) -> None:
+    bank = Bank(url_of("postgres"))
+    bank.reset()
+    update = "UPDATE account SET balance = balance - 10"
+
+    async def withdraw(*, awaits: bool) -> None:
+        async with locks.lock(LOCK) as held, async_transaction(driver, bank.url) as transaction:
+            await transaction.execute(text(update) if driver.startswith("Async") else update)
+            if awaits:
+                await held.fence(transaction)
+            else:
+                held.fence(transaction)
+
+    with pytest.raises(InvalidRequest, match="is not awaited"):
+        asyncio.run(withdraw(awaits=False))
+    assert bank.balance() == 100
+
+    asyncio.run(withdraw(awaits=True))
+    assert (bank.balance(), list(bank.tokens())) == (90, [LOCK])
 
 
 @pytest.mark.parametrize(

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import gc
 import sqlite3
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Iterator
 from contextlib import asynccontextmanager, closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock, Mock
@@ -16,6 +17,7 @@ import pytest
 from sqlalchemy import create_engine, text
 from sqlalchemy.ext.asyncio import (
     AsyncEngine,
+    AsyncSession,
     async_scoped_session,
     async_sessionmaker,
     create_async_engine,
@@ -255,7 +257,7 @@ def test_a_synchronous_fence_may_be_awaited_or_not(
 
 @pytest.mark.usefixtures("database")
 @pytest.mark.parametrize("ending", ["async with", "with", "release", "release_async"])
-def test_a_fence_that_is_never_awaited_fails_its_block(
+def test_a_kept_fence_never_awaited_fails_its_block(
     locks: Locks, name: str, file: Path, ending: str
 ) -> None:
     lock = locks.lock(name)
@@ -264,17 +266,17 @@ def test_a_fence_that_is_never_awaited_fails_its_block(
         match ending:
             case "async with":
                 async with lock as held:
-                    held.fence(connection)
+                    _ = held.fence(connection)
             case "with":
                 with lock as blocking:
-                    blocking.fence(connection)
+                    _ = blocking.fence(connection)
             case "release":
                 await lock.acquire_async()
-                lock.held.fence(connection)
+                _ = lock.held.fence(connection)
                 await lock.held.release()
             case "release_async":
                 await lock.acquire_async()
-                lock.held.fence(connection)
+                _ = lock.held.fence(connection)
                 await lock.release_async()
 
     async def main() -> None:
@@ -288,25 +290,25 @@ def test_a_fence_that_is_never_awaited_fails_its_block(
 
 @pytest.mark.usefixtures("database")
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-def test_a_general_fence_that_is_never_awaited_fails_its_block(
+def test_a_kept_general_fence_never_awaited_fails_its_block(
     locks: Locks, name: str, file: Path
 ) -> None:
     async def main() -> None:
         async with async_engine(file) as engine, engine.begin() as connection:
             with pytest.raises(InvalidRequest, match="never awaited"):
                 async with locks.lock(name) as held:
-                    held.fence("sqlite", connection.exec_driver_sql)
+                    _ = held.fence("sqlite", connection.exec_driver_sql)
 
     asyncio.run(main())
     gc.collect()  # Python's own warning belongs to this test
 
 
 @pytest.mark.usefixtures("database")
-def test_a_fence_that_is_never_awaited_masks_no_error(locks: Locks, name: str, file: Path) -> None:
+def test_a_kept_fence_never_awaited_masks_no_error(locks: Locks, name: str, file: Path) -> None:
     async def main() -> None:
         async with async_engine(file) as engine, engine.begin() as connection:  # noqa: SIM117
             async with locks.lock(name) as held:
-                held.fence(connection)
+                _ = held.fence(connection)
                 raise KeyError
 
     with pytest.raises(KeyError):
@@ -326,6 +328,97 @@ def test_a_fence_may_be_awaited_later_or_by_another_task(
             await later
 
             await asyncio.gather(held.fence(connection))
+
+    asyncio.run(main())
+
+    assert fenced(database) == [name]
+
+
+@pytest.mark.usefixtures("database")
+def test_a_discarded_fence_is_rejected_with_any_arguments(
+    locks: Locks, name: str, file: Path
+) -> None:
+    rejected = partial(pytest.raises, InvalidRequest, match="is not awaited")
+
+    async def main() -> None:
+        async with async_engine(file) as engine, AsyncSession(engine) as session:
+            connection = await session.connection()
+            lock = locks.lock(name)
+
+            async with lock as held:
+                for _ in range(100):  # the interpreter specializes a repeated call
+                    with rejected():
+                        held.fence(session)
+                with rejected():
+                    lock.held.fence(await session.connection())
+                with rejected():
+                    held.fence("sqlite", connection.exec_driver_sql)
+                with rejected():
+                    held.fence("sqlite", lambda sql: session.execute(text(sql)))
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    "how",
+    ["gather", "create_task", "wait_for", "task group", "append", "map", "return", "run_sync"],
+)
+def test_a_fence_that_is_passed_on_is_written(
+    locks: Locks, name: str, database: sqlite3.Connection, file: Path, how: str
+) -> None:
+    async def fence(held: Any, connection: Any) -> None:
+        pending: list[Awaitable[None]] = []
+
+        def wrapper() -> Any:
+            return held.fence(connection)
+
+        match how:
+            case "gather":
+                await asyncio.gather(held.fence(connection), asyncio.sleep(0))
+            case "create_task":
+                await asyncio.create_task(held.fence(connection))
+            case "wait_for":
+                await asyncio.wait_for(held.fence(connection), 60)
+            case "task group":
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(held.fence(connection))
+            case "append":
+                pending.append(held.fence(connection))
+            case "map":
+                pending.extend(map(held.fence, [connection]))
+            case "return":
+                await wrapper()
+            case "run_sync":
+                await connection.run_sync(held.fence)
+
+        await asyncio.sleep(0.01)
+        for each in pending:
+            await each
+
+    async def main() -> None:
+        async with async_engine(file) as engine, locks.lock(name) as held, engine.begin() as link:
+            await fence(held, link)
+
+    asyncio.run(main())
+
+    assert fenced(database) == [name]
+
+
+def test_a_cancelled_fence_fails_nothing(
+    locks: Locks, name: str, database: sqlite3.Connection, file: Path
+) -> None:
+    async def fence(held: Any, connection: object) -> None:
+        task = asyncio.create_task(held.fence(connection))
+        task.cancel()
+        await asyncio.wait([task])
+
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(held.fence(connection), 0)
+        await held.fence(connection)
+
+    async def main() -> None:
+        async with async_engine(file) as engine, locks.lock(name) as held, engine.begin() as link:
+            await fence(held, link)
 
     asyncio.run(main())
 

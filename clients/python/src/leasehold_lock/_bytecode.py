@@ -1,9 +1,9 @@
-"""Reads from CPython's frames and bytecode how a `with` statement enters a lock."""
+"""Reads from CPython's frames and bytecode how a lock is entered, and whether a result is used."""
 
 from __future__ import annotations
 
 import contextlib
-from dis import opname
+from dis import get_instructions, opname, stack_effect
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR, CO_ITERABLE_COROUTINE
 from types import FrameType
 
@@ -43,6 +43,41 @@ def is_with_without_as(frame: FrameType) -> bool:
     while opname[code[position]] in _BEFORE_RESULT:
         position += _INSTRUCTION_SIZE
     return opname[code[position]] == "POP_TOP"
+
+
+def discards_result(frame: FrameType, method: str) -> bool:
+    """Return whether a frame is running the statement `x.method(...)`.
+
+    Unknown bytecode gives false.
+    """
+    code = frame.f_code.co_code
+    position = frame.f_lasti + _INSTRUCTION_SIZE
+    while position < len(code) and opname[code[position]] == "CACHE":
+        position += _INSTRUCTION_SIZE
+    if position == len(code) or opname[code[position]] != "POP_TOP":
+        return False
+
+    # A built-in function in between has no frame, and may keep the result, as in
+    # `results.extend(map(x.method, values))`.
+    return _called_method(frame) == method
+
+
+def _called_method(frame: FrameType) -> str | None:
+    """Return the name of the method that a frame is calling with positional arguments."""
+    earlier = [each for each in get_instructions(frame.f_code) if each.offset <= frame.f_lasti]
+    call = earlier.pop()
+    if call.opname != "CALL":
+        return None
+
+    # Go back over the instructions that have put the arguments on the stack.
+    arguments = 0
+    while earlier and arguments != call.arg:
+        instruction = earlier.pop()
+        arguments += stack_effect(instruction.opcode, instruction.arg)
+
+    # The lowest bit says that the attribute is loaded to be called.
+    is_method = earlier and earlier[-1].opname == "LOAD_ATTR" and (earlier[-1].arg or 0) & 1
+    return earlier[-1].argval if is_method else None
 
 
 def enclosing_block(frame: FrameType) -> FrameType:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from functools import cached_property
 from typing import Any
 
@@ -28,3 +28,9 @@ class OptionalCoroutine(Coroutine[Any, Any, None]):
 
     def __await__(self) -> Generator[Any, Any]:
         return self._inner.__await__()
+
+
+def close_unused(work: Awaitable[object]) -> None:
+    """Spare a coroutine that will never run the warning that it was not awaited."""
+    if isinstance(work, Coroutine):
+        work.close()

@@ -4,8 +4,8 @@
 awaited, so that one method serves synchronous and asynchronous drivers. It is an
 `OptionalCoroutine`, which starts its work only when awaited, and causes no warning otherwise.
 
-A forgotten `await` looks like a later one until the hold ends, so it fails only then, after the
-commit. But it fails on every run, so the first test finds it.
+A caller that discards that result can never await it, so the call raises inside the transaction. A
+result that is kept may still be awaited until the hold ends, so it fails only then.
 """
 
 from __future__ import annotations
@@ -13,11 +13,13 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial
+from types import FrameType
 from typing import Any, get_args
 
 from . import _drivers as drivers
 from . import _sqlalchemy as sqlalchemy
-from ._coroutines import OptionalCoroutine
+from ._bytecode import discards_result
+from ._coroutines import OptionalCoroutine, close_unused
 from ._drivers import Database, Execute, Transaction
 from ._errors import InvalidRequest
 from ._fence import Fence
@@ -30,18 +32,24 @@ Fences = Mapping[str, Fence]
 """The token and the claim of each lock, by its name."""
 
 
-def fence_connection(hold: Hold, fences: Fences, connection: object) -> Awaitable[None]:
+def fence_connection(
+    hold: Hold, fences: Fences, connection: object, caller: FrameType | None
+) -> Awaitable[None]:
     """Fence through a driver or an ORM. A synchronous one has finished when this returns."""
     hold.has_fenced = True
 
     if drivers.is_async(connection):
+        if caller and discards_result(caller, "fence"):
+            raise _not_awaited(hold)
         return _must_be_awaited(hold, partial(_fence_async, connection, fences))
 
     _fence_sync(connection, fences)
     return OptionalCoroutine(_do_nothing)
 
 
-def fence_with(hold: Hold, fences: Fences, database: Any, execute: Execute) -> Awaitable[None]:
+def fence_with(
+    hold: Hold, fences: Fences, database: Any, execute: Execute, caller: FrameType | None
+) -> Awaitable[None]:
     """Fence through the caller's function, whose first result shows whether it is asynchronous."""
     if database not in get_args(Database):
         expected = ", ".join(get_args(Database))
@@ -54,9 +62,14 @@ def fence_with(hold: Hold, fences: Fences, database: Any, execute: Execute) -> A
     steps = checked_fence_steps(transaction, fences, is_repeat=hold.has_fenced)
     hold.has_fenced = True
 
-    if (pending := _run(steps, execute)) is not None:
-        return _must_be_awaited(hold, partial(_run_async, steps, execute, pending))
-    return OptionalCoroutine(_do_nothing)
+    pending = _run(steps, execute)
+    if pending is None:
+        return OptionalCoroutine(_do_nothing)
+
+    if caller and discards_result(caller, "fence"):
+        close_unused(pending)
+        raise _not_awaited(hold)
+    return _must_be_awaited(hold, partial(_run_async, steps, execute, pending))
 
 
 def require_awaited(hold: Hold) -> None:
@@ -66,6 +79,13 @@ def require_awaited(hold: Hold) -> None:
             f"fence() of the lock {hold.name!r} was never awaited, so its transaction was not "
             "protected, and may have been committed: write `await held.fence(...)`"
         )
+
+
+def _not_awaited(hold: Hold) -> InvalidRequest:
+    return InvalidRequest(
+        f"fence() of the lock {hold.name!r} is not awaited, so it would not protect this "
+        "transaction: write `await held.fence(...)`"
+    )
 
 
 def _must_be_awaited(hold: Hold, run: Callable[[], Coroutine[Any, Any, None]]) -> Awaitable[None]:

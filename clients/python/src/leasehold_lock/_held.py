@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import sys
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
@@ -17,7 +18,7 @@ from typing import Any, ParamSpec, TypeVar, overload
 from . import _handover as handover
 from . import _protocol as protocol
 from ._connection import Call
-from ._coroutines import OptionalCoroutine
+from ._coroutines import OptionalCoroutine, close_unused
 from ._drivers import Database, Execute
 from ._errors import InvalidRequest, LockError, Lost
 from ._fence import Fence
@@ -102,7 +103,8 @@ class BaseHeld:
 
         If a newer holder has written, raise `Lost` with the reason `stale`; you must then roll
         back. Otherwise newer holders wait until the transaction ends. Raise `InvalidRequest`
-        outside a transaction, and for a reader or a holder of only some permits.
+        outside a transaction, if the `await` is missing, and for a reader or a holder of only some
+        permits.
 
         On MySQL, also raise it if the transaction has a snapshot from before the previous holder's
         commit. A session of SQLAlchemy reads its entities again, and is rejected if it has changed
@@ -117,9 +119,12 @@ class BaseHeld:
         """
         if target is _OMITTED:
             return self._first_fence()
+
+        # There is none if a greenlet starts here, as in `session.run_sync(held.fence)`.
+        caller = sys._getframe().f_back
         if execute is _OMITTED:
-            return fence_connection(self._hold, self.fences(), target)
-        return fence_with(self._hold, self.fences(), target, execute)
+            return fence_connection(self._hold, self.fences(), target, caller)
+        return fence_with(self._hold, self.fences(), target, execute, caller)
 
     def _first_fence(self) -> Fence:
         if not self._hold.is_exclusive():
@@ -355,7 +360,7 @@ def _start_under_lock[T](hold: Hold, work: Awaitable[T]) -> asyncio.Task[T]:
     def leave_unless_begun(_task: object) -> None:
         # A loop that shuts down cancels all tasks, and some before their first step.
         if not has_begun:
-            _close(work)
+            close_unused(work)
             if hold.leave_thread():
                 release(hold)
 
@@ -363,18 +368,12 @@ def _start_under_lock[T](hold: Hold, work: Awaitable[T]) -> asyncio.Task[T]:
         asyncio.get_running_loop()  # without one, no task would end the postponement
         hold.enter_thread()
     except BaseException:
-        _close(work)
+        close_unused(work)
         raise
 
     task = start_task(work_under_lock())
     task.add_done_callback(leave_unless_begun)
     return task
-
-
-def _close(work: Awaitable[object]) -> None:
-    """Spare a coroutine that will never run the warning that it was not awaited."""
-    if isinstance(work, Coroutine):
-        work.close()
 
 
 def _min_left_seconds(min_left: Duration) -> float:
