@@ -62,11 +62,13 @@ class ProjectsTest {
 
       browse(Integer.parseInt(port));
 
-      for (int second = 0; second < 60 && !get(port, "held").equals("0"); second++) {
+      for (int second = 0; second < 60 && !get(port, "held").isEmpty(); second++) {
         Thread.sleep(1000);
       }
       String counts = get(port, "counts");
-      assertThat(get(port, "held")).as("%s%n%s", counts, Files.readString(log)).isEqualTo("0");
+      assertThat(get(port, "held"))
+          .as("the holders that are left after %s%n%s", counts, Files.readString(log))
+          .isEmpty();
       System.out.println("Spring Boot " + version + ": " + counts);
       assertThat(counts).matches("0 overlaps, [1-9]\\d+ completed, [1-9]\\d+ cancelled");
     } finally {

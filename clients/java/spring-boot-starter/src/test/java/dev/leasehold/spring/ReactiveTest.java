@@ -1,5 +1,14 @@
 package dev.leasehold.spring;
 
+import static org.junit.jupiter.api.Named.named;
+import org.junit.jupiter.api.Named;
+import dev.leasehold.LockOptions;
+import java.util.Optional;
+import java.util.function.Function;
+import java.util.stream.Stream;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.MethodSource;
+import reactor.core.scheduler.Schedulers;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
@@ -207,6 +216,26 @@ class ReactiveTest {
   }
 
   @Test
+  void aMonoEndsWithoutDemand() throws Exception {
+    CountDownLatch began = new CountDownLatch(1);
+    CompletableFuture<Subscription> subscription = new CompletableFuture<>();
+    CompletableFuture<String> result = new CompletableFuture<>();
+    Supplier<Mono<String>> body =
+        () -> {
+          began.countDown();
+          return Mono.just("ran");
+        };
+
+    service.mono("a", body).subscribe(result::complete, _ -> {}, () -> {}, subscription::complete);
+
+    began.await();
+    Apps.await(() -> !isLocked("a"));
+    assertThat(result).isNotDone();
+    subscription.get().request(1);
+    assertThat(result.get()).isEqualTo("ran");
+  }
+
+  @Test
   void anErrorReleasesTheLock() {
     assertThatThrownBy(service.mono("a", () -> Mono.error(new IOException()))::block)
         .hasCauseInstanceOf(IOException.class);
@@ -401,6 +430,109 @@ class ReactiveTest {
 
     assertThat(hold.isHeld()).isTrue();
     returned.complete(Mono.never());
+  }
+
+  /** Like a JDBC call, it ignores an interrupt. */
+  private static final class BlockingWork implements Runnable {
+    final CompletableFuture<Boolean> began = new CompletableFuture<>();
+    final CompletableFuture<Boolean> resumed = new CompletableFuture<>();
+
+    @Override
+    public void run() {
+      began.complete(true);
+      resumed.join();
+    }
+
+    Mono<Object> onScheduler() {
+      return Mono.fromRunnable(this).subscribeOn(Schedulers.boundedElastic());
+    }
+  }
+
+  private static Stream<Named<Function<BlockingWork, Mono<?>>>> blockingShapes() {
+    return Stream.of(
+        named("subscribeOn", BlockingWork::onScheduler),
+        named(
+            "publishOn",
+            work -> Mono.just(1).publishOn(Schedulers.boundedElastic()).doOnNext(_ -> work.run())),
+        named("after a delay", work -> Mono.delay(Duration.ofMillis(1)).then(work.onScheduler())),
+        named("in a nested method", work -> service.mono("b", work::onScheduler)),
+        named(
+            "after a nested method",
+            work -> service.mono("b", Mono::empty).then(work.onScheduler())));
+  }
+
+  @ParameterizedTest
+  @MethodSource("blockingShapes")
+  void aCancellationWaitsForAScheduledTask(Function<BlockingWork, Mono<?>> shape) throws Exception {
+    BlockingWork work = new BlockingWork();
+    Disposable call = service.mono("a", () -> shape.apply(work)).subscribe();
+    work.began.get();
+
+    call.dispose();
+
+    boolean isFree = isFreeSoon("a");
+    work.resumed.complete(true);
+    assertThat(isFree).isFalse();
+  }
+
+  private static boolean isFreeSoon(String name) throws InterruptedException {
+    Optional<Hold> hold =
+        locks.tryAcquire(name, LockOptions.defaults().timeout(Duration.ofMillis(200)));
+
+    hold.ifPresent(Hold::close);
+    return hold.isPresent();
+  }
+
+  @Test
+  void aCancellationWaitsForATaskThatARequestBegan() throws Exception {
+    BlockingWork work = new BlockingWork();
+    CountDownLatch buffered = new CountDownLatch(256);
+    Flux<Integer> elements =
+        Flux.range(0, 1000)
+            .doOnNext(i -> (i == 256 ? work : (Runnable) buffered::countDown).run())
+            .subscribeOn(Schedulers.boundedElastic());
+    Subscription subscription = abandon(service.flux("a", "b", () -> elements), _ -> {});
+    buffered.await();
+    subscription.request(Long.MAX_VALUE);
+    work.began.get();
+
+    subscription.cancel();
+
+    boolean isFree = isFreeSoon("a");
+    work.resumed.complete(true);
+    assertThat(isFree).isFalse();
+  }
+
+  @Test
+  void aCancellationDoesNotWaitForTheSubscribersTasks() throws Exception {
+    BlockingWork work = new BlockingWork();
+    Disposable call =
+        service
+            .flux("a", "b", () -> Flux.interval(Duration.ofMillis(10)).onBackpressureDrop())
+            .concatMap(_ -> work.onScheduler())
+            .subscribe();
+    work.began.get();
+
+    call.dispose();
+
+    Apps.await(() -> !isLocked("a"));
+    work.resumed.complete(true);
+  }
+
+  @Test
+  void aCompletionDoesNotWaitForABackgroundTask() {
+    BlockingWork work = new BlockingWork();
+    Supplier<Flux<Boolean>> body =
+        () -> {
+          work.onScheduler().subscribe();
+          return Flux.just(work.began.join());
+        };
+
+    service.flux("a", "b", body).blockLast();
+    service.mono("a", () -> body.get().single()).block();
+
+    assertThat(isLocked("a")).isFalse();
+    work.resumed.complete(true);
   }
 
   @Test

@@ -121,7 +121,7 @@ open class Shop(private val orders: Orders, private val locks: Leasehold) {
   }
 
   @GetMapping("/held")
-  suspend fun held(): String = withContext(Dispatchers.IO) { locks.list().size.toString() }
+  suspend fun held(): String = withContext(Dispatchers.IO) { locks.list().joinToString("\n") }
 
   @GetMapping("/counts")
   fun counts(): String =
