@@ -285,7 +285,7 @@
             <version>3.12.0</version>
             <configuration>
               <doclint>all,-missing</doclint>
-              <excludePackageNames>dev.leasehold.spring.hibernate</excludePackageNames>
+              <excludePackageNames>dev.leasehold.internal,dev.leasehold.spring.hibernate</excludePackageNames>
               <quiet>true</quiet>
               <detectOfflineLinks>false</detectOfflineLinks>
             </configuration>

@@ -21,7 +21,7 @@ import org.springframework.context.ConfigurableApplicationContext;
 public record App(ConfigurableApplicationContext context, ListAppender<ILoggingEvent> log)
     implements AutoCloseable {
   /** Another client of the applications' default store. */
-  static final Leasehold OTHER_HOST = Leasehold.connect("memory:");
+  public static final Leasehold OTHER_HOST = Leasehold.connect("memory:");
 
   @ImportAutoConfiguration({AopAutoConfiguration.class, LeaseholdAutoConfiguration.class})
   static class Starter {}

@@ -2,8 +2,6 @@ package shop;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
-import dev.leasehold.spring.Locked;
-import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
 import java.util.ArrayList;
 import java.util.List;
@@ -11,53 +9,12 @@ import org.hibernate.engine.spi.SessionFactoryImplementor;
 import org.hibernate.event.service.spi.EventListenerRegistry;
 import org.hibernate.event.spi.EventType;
 import org.junit.jupiter.api.Test;
-import org.springframework.orm.jpa.SharedEntityManagerCreator;
-import org.springframework.orm.jpa.support.OpenEntityManagerInViewInterceptor;
-import org.springframework.transaction.annotation.Transactional;
-import shop.JoinedTransactionTest.Orders;
-import shop.SmallJpaApp.Shelf;
 
-/** The starter installs its hooks in Hibernate only for a fenced method or open-in-view. */
+/** The starter installs its hooks in Hibernate at start-up, before any session needs them. */
 class HibernateSetupTest {
-  static class Job {
-    @Locked("job")
-    @Transactional
-    public void run() {}
-  }
-
   @Test
-  void withoutAFenceOrOpenInViewNothingIsInstalled() {
-    try (App app = SmallJpaApp.start(Job.class)) {
-      app.bean(Job.class).run();
-
-      assertThat(hooksOf(app)).contains(SmallJpaApp.INSPECTOR).noneMatch(this::isOfStarter);
-    }
-  }
-
-  @Test
-  void withoutTheHooksACallersEntitiesOnlyWarn() {
-    try (App app = SmallJpaApp.start(Orders.class, "leasehold.verify=fail")) {
-      Orders orders = app.bean(Orders.class);
-      EntityManager entities =
-          SharedEntityManagerCreator.createSharedEntityManager(
-              app.bean(EntityManagerFactory.class));
-
-      orders.withoutSnapshot(() -> {
-        entities.persist(new Shelf());
-        orders.locked(() -> {});
-      });
-
-      assertThat(app.warnings()).singleElement().asString().contains("outermost transactional");
-      assertThat(hooksOf(app)).noneMatch(this::isOfStarter);
-    }
-  }
-
-  @Test
-  void openInViewInstallsTheHooksAtStartUp() {
-    List<Class<?>> beans =
-        List.of(SmallJpaApp.class, Job.class, OpenEntityManagerInViewInterceptor.class);
-
-    try (App app = App.start(beans)) {
+  void anApplicationWithoutLockedMethodsGetsTheHooks() {
+    try (App app = App.start(SmallJpaApp.class)) {
       assertThat(hooksOf(app)).anyMatch(this::isOfStarter);
     }
   }

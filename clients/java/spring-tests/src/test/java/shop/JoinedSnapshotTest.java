@@ -4,6 +4,8 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatIllegalStateException;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
+import dev.leasehold.LeaseLock;
+import dev.leasehold.Leasehold;
 import dev.leasehold.spring.Locked;
 import java.sql.Connection;
 import java.util.ArrayList;
@@ -191,6 +193,77 @@ class JoinedSnapshotTest {
     withOldSnapshot(() -> scopes.unfenced(() -> inner.executeWithoutResult(_ -> sell())));
 
     assertThat(sold()).isEqualTo(2);
+  }
+
+  private static void byHand(Runnable work) {
+    new ManualLock(app).around(work);
+  }
+
+  @Test
+  void aReadUnderALockByHandIsRejected() {
+    assertRejected(() -> byHand(JoinedSnapshotTest::sell));
+  }
+
+  @Test
+  void aMethodInsideALockByHandIsRejected() {
+    assertRejected(() -> byHand(() -> scopes.unfenced(JoinedSnapshotTest::sell)));
+  }
+
+  @Test
+  void aLockByHandOnAMethodsKeptLockIsRejected() {
+    assertRejected(() -> {
+      scopes.unfenced(() -> {});
+      byHand(() -> catchThrowable(JoinedSnapshotTest::sell));
+    });
+  }
+
+  @Test
+  void aLockByHandAllowsWritesAndTheCallersReads() {
+    withOldSnapshot(() -> {
+      byHand(() -> scopes.unfenced(() -> sql.update("update item set sold = sold + 1")));
+      sold();
+    });
+
+    assertThat(sold()).isEqualTo(2);
+  }
+
+  @Test
+  void aLockByHandFromBeforeTheSnapshotMayBeTakenAgain() {
+    scopes.inTransaction(() -> {
+      byHand(JoinedSnapshotTest::sell);
+      byHand(JoinedSnapshotTest::sell);
+    });
+
+    assertThat(sold()).isEqualTo(2);
+  }
+
+  @Test
+  void aLockByHandLeavesTheSnapshotToItsFence() {
+    LeaseLock lock = app.bean(Leasehold.class).getLock("a");
+
+    scopes.inTransaction(() -> {
+      sold();
+      byHand(() -> {
+        sql.execute((Connection connection) -> {
+          lock.fence(connection);
+          return true;
+        });
+        sell();
+      });
+    });
+
+    assertThat(sold()).isEqualTo(1);
+  }
+
+  @Test
+  void aReadOnlyTransactionMayReadUnderALockByHand() {
+    TransactionTemplate caller = new TransactionTemplate(app.bean(JdbcTransactionManager.class));
+    caller.setReadOnly(true);
+
+    caller.executeWithoutResult(_ -> {
+      sold();
+      byHand(() -> assertThat(sold()).isZero());
+    });
   }
 
   @Test

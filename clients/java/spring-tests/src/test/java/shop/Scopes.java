@@ -9,7 +9,8 @@ import org.springframework.transaction.event.TransactionalEventListener;
 /** Runs work in each combination of lock, fence and transaction. */
 class Scopes {
   /**
-   * The body of {@link #fencedWith}. As an argument, it would pass the entities that it captures.
+   * The body of {@link #fencedWith} and {@link #unfencedWith}. As an argument, it would pass the
+   * entities that it captures.
    */
   static final ThreadLocal<Runnable> BODY = ThreadLocal.withInitial(() -> () -> {});
 
@@ -64,7 +65,9 @@ class Scopes {
 
   @Locked("a")
   @Transactional
-  public void unfencedWith(Object argument) {}
+  public void unfencedWith(Object argument) {
+    BODY.get().run();
+  }
 
   @Locked("a")
   public void lockedWithoutTransaction(Runnable work) {

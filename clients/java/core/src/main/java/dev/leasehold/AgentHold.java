@@ -359,6 +359,10 @@ final class AgentHold implements Hold {
     return lease.isHeld() && !connection.hasEnded() ? Math.max(left, 0) : 0;
   }
 
+  long minHoldEnd() {
+    return minHoldEnd;
+  }
+
   long maxHoldEnd() {
     return lease.maxHoldEnd();
   }
@@ -472,6 +476,7 @@ final class AgentHold implements Hold {
           "a reader of \"" + name + "\", or a holder of only some of its permits, cannot fence");
     }
 
+    context.sections().ifPresent(HoldSections::onFence);
     return grant.fences(name);
   }
 
@@ -549,12 +554,15 @@ final class AgentHold implements Hold {
 
   @Override
   public void release() {
-    releaser.release();
+    context.sections().ifPresentOrElse(sections -> sections.release(releaser), releaser::release);
   }
 
   @Override
   public CompletableFuture<Void> releaseAsync() {
-    return releaser.releaseAsync();
+    return context
+        .sections()
+        .map(sections -> sections.releaseAsync(releaser))
+        .orElseGet(releaser::releaseAsync);
   }
 
   /** Returns the request with which a new agent frees this lock in place of a dead one. */

@@ -32,6 +32,7 @@ final class Client {
 
   final List<LockListener> listeners = new CopyOnWriteArrayList<>();
   final ThreadHolds threadHolds = new ThreadHolds();
+  final TransactionHolds transactionHolds = new TransactionHolds();
   final Permits permits = new Permits();
   final Set<BackgroundLoop> loops = ConcurrentHashMap.newKeySet();
   final Settings settings;

@@ -1,6 +1,7 @@
 package dev.leasehold;
 
 import java.util.Objects;
+import java.util.Optional;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -16,11 +17,16 @@ final class HoldContext {
   private volatile boolean finishesJob;
   private volatile @Nullable Ownership ownership;
   private volatile LongWaits.@Nullable Wait unreportedWait;
+  private volatile @Nullable HoldSections sections;
 
   /** Names the thread that acquired the hold, and whether only that thread can release it. */
   void setThread(Thread acquirer, boolean isBound) {
     thread = acquirer;
     isThreadBound = isBound;
+  }
+
+  void clearThread() {
+    thread = null;
   }
 
   @Nullable Thread thread() {
@@ -55,6 +61,15 @@ final class HoldContext {
 
   LongWaits.@Nullable Wait unreportedWait() {
     return unreportedWait;
+  }
+
+  void setSections(HoldSections current) {
+    sections = current;
+  }
+
+  /** Returns nothing unless the application has taken the hold through a client with a hook. */
+  Optional<HoldSections> sections() {
+    return Optional.ofNullable(sections);
   }
 
   void setReport(Report target) {

@@ -1,6 +1,7 @@
 package dev.leasehold;
 
 import dev.leasehold.SingleLock.Side;
+import dev.leasehold.internal.TransactionHook;
 import java.io.File;
 import java.net.URLEncoder;
 import java.nio.charset.StandardCharsets;
@@ -323,6 +324,11 @@ public final class Leasehold implements AutoCloseable {
 
   /** Adds a listener for all attempts and holds that begin from now on. */
   public void addListener(LockListener listener) {
+    if (listener instanceof TransactionHook hook) {
+      client.transactionHolds.hook = hook;
+      return;
+    }
+
     client.listeners.add(Objects.requireNonNull(listener));
   }
 

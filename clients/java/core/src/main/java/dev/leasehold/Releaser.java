@@ -147,6 +147,7 @@ final class Releaser {
 
     hold.check();
     connection.requireDetach();
+    hold.context().sections().ifPresent(HoldSections::beforeDetach);
 
     CompletableFuture<Message> pending = new CompletableFuture<>();
     try {

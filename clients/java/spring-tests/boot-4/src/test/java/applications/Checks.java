@@ -1,11 +1,11 @@
 package applications;
 
 import dev.leasehold.Hold;
-import dev.leasehold.Leasehold;
 import java.util.List;
 import java.util.Optional;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
+import shop.App;
 
 /** Judges one program, which locks as {@code subject} does. */
 record Checks(Program program, Application application, Locking subject) {
@@ -35,7 +35,7 @@ record Checks(Program program, Application application, Locking subject) {
     if (isSame) {
       return program.hasLoop() && !run.hasFailed() ? linearGrowth() : new Verdict.Passed();
     }
-    if (run.observer().hadOutdatedEntity) {
+    if (run.observer().hadOutdatedData) {
       return new Verdict.Inapplicable();
     }
 
@@ -108,9 +108,7 @@ record Checks(Program program, Application application, Locking subject) {
   }
 
   private boolean commitAsHolder(long account) {
-    Leasehold locks = application.bean(Leasehold.class);
-
-    try (Hold hold = locks.acquire(Locking.nameOf(account))) {
+    try (Hold hold = App.OTHER_HOST.acquire(Locking.nameOf(account))) {
       return application.tables().tryChangeAsHolder(hold, account);
     } catch (InterruptedException e) {
       throw new AssertionError(e);

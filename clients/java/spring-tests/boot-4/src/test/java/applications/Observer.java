@@ -18,8 +18,8 @@ final class Observer {
   /** The accounts that the program has written without their lock, which no lock can make right. */
   final Set<Long> writtenWithoutLock = new HashSet<>();
 
-  /** Whether a method was locked while the session may have lacked another connection's commit. */
-  boolean hadOutdatedEntity;
+  /** Whether a lock was taken while the session may have lacked another connection's commit. */
+  boolean hadOutdatedData;
 
   private final Program program;
   private final Ledger ledger;
@@ -39,8 +39,11 @@ final class Observer {
     boolean hasSnapshotOfFence;
     final Set<Long> written = new HashSet<>();
 
-    /** The number of running methods that joined it after it had used a table. */
-    int lateMethods;
+    /** The number of running sections that were locked after it had used a table. */
+    int lateSections;
+
+    /** How many of those began with entities in the session. */
+    int lateSectionsWithEntities;
 
     boolean beganUnderLockOf(long account) {
       return locksAtBegin.stream().anyMatch(held -> held.account() == account);
@@ -73,6 +76,9 @@ final class Observer {
     if (operation.writes() && (!isLocked || operation == Operation.EDIT)) {
       writtenWithoutLock.add(account);
     }
+    if (transactions.peek() instanceof Transaction current) {
+      noteIf(current.lateSectionsWithEntities > 0 && operation.writes(), Limit.JOINED_SNAPSHOT);
+    }
     if (operation.writes()) {
       transactions.forEach(transaction -> transaction.written.add(account));
     }
@@ -88,7 +94,7 @@ final class Observer {
 
   private void noteSnapshotOfFence() {
     Transaction current = transactions.element();
-    current.hasSnapshotOfFence = program.server().isMariadb() && current.isRepeatableRead;
+    current.hasSnapshotOfFence |= program.server().isMariadb() && current.isRepeatableRead;
   }
 
   private void noteStatement(boolean readsWithoutRowLock) {
@@ -96,7 +102,7 @@ final class Observer {
       current.hasUsedTable = true;
 
       boolean readsSnapshot = readsWithoutRowLock || !program.server().isMariadb();
-      noteIf(current.lateMethods > 0 && readsSnapshot, Limit.JOINED_SNAPSHOT);
+      noteIf(current.lateSections > 0 && readsSnapshot, Limit.JOINED_SNAPSHOT);
     }
   }
 
@@ -112,19 +118,12 @@ final class Observer {
     boolean hasEntities = ledger instanceof JpaLedger jpa && jpa.hasEntities();
     Transaction joined = transactions.peek();
     boolean isLate = joined != null && !joined.beganUnderLockOf(account);
-    if (step.style() != Style.BLOCK) {
-      noteSession(step, account, hasEntities);
-    }
+    noteSession(step, account, hasEntities);
 
     Runnable work =
         switch (step.style()) {
-          case BLOCK -> {
-            boolean hasOldReads = hasEntities || (isLate && joined.hasUsedTable);
-            noteIf(hasOldReads, Limit.OLD_READS_UNDER_A_LOCK_BY_HAND);
-            yield body;
-          }
-          case METHOD, TRANSACTIONAL_METHOD ->
-              isLate ? noteLateMethod(joined, hasEntities, body) : body;
+          case BLOCK, METHOD, TRANSACTIONAL_METHOD ->
+              isLate ? noteLateLock(step, joined, hasEntities, body) : body;
           case FENCED_METHOD -> {
             Held byMethod = new Held(account, /* isByHand= */ false);
             boolean isEarlier = joined != null && !joined.locksAtBegin.contains(byMethod);
@@ -146,12 +145,17 @@ final class Observer {
   }
 
   private void noteSession(Step.Lock step, long account, boolean hasEntities) {
-    hadOutdatedEntity |= hasEntities && hasUsedSharedAccount && hasOtherCommitted;
+    boolean hasMybatisCache =
+        program.library() == Library.MYBATIS
+            && transactions.peek() instanceof Transaction current
+            && current.hasUsedTable;
+    hadOutdatedData |=
+        (hasEntities || hasMybatisCache) && hasUsedSharedAccount && hasOtherCommitted;
 
     if (hasEntities && hasFilteredOrBulkUpdated) {
       limits.add(Limit.FILTERED_OR_BULK_UPDATED_SESSION);
       noteIf(
-          step.style() == Style.METHOD && transactions.isEmpty(),
+          !step.style().isTransactional() && transactions.isEmpty(),
           Limit.SECOND_TRANSACTION_OF_A_METHOD);
     }
 
@@ -164,24 +168,29 @@ final class Observer {
     }
   }
 
-  /** Notes a method without a fence that joins a transaction from before its lock. */
-  private Runnable noteLateMethod(Transaction joined, boolean hasEntities, Runnable body) {
+  /** Notes a lock without a fence in a transaction from before it. */
+  private Runnable noteLateLock(
+      Step.Lock step, Transaction joined, boolean hasEntities, Runnable body) {
     if (!joined.isRepeatableRead) {
-      boolean hasCache = joined.hasUsedTable && program.library() == Library.MYBATIS;
-      noteIf(hasEntities || hasCache, Limit.CACHED_READS_OF_A_JOINED_TRANSACTION);
       return body;
     }
-
-    boolean hasSession = joined.hasUsedTable && program.library() != Library.JDBC;
-    noteIf(hasEntities || hasSession, Limit.JOINED_SNAPSHOT);
     if (!joined.hasUsedTable) {
+      // On PostgreSQL, the comparison of entities with their rows is a first statement.
+      boolean isCompared = hasEntities && !program.server().isMariadb();
+      joined.hasUsedTable = isCompared;
+      joined.hasSnapshotOfFence |= isCompared;
       return body;
     }
 
+    noteIf(step.style() != Style.BLOCK && program.library() != Library.JDBC, Limit.JOINED_SNAPSHOT);
+
+    int withEntities = hasEntities ? 1 : 0;
     return () -> {
-      joined.lateMethods++;
+      joined.lateSections++;
+      joined.lateSectionsWithEntities += withEntities;
       body.run();
-      joined.lateMethods--;
+      joined.lateSections--;
+      joined.lateSectionsWithEntities -= withEntities;
     };
   }
 

@@ -8,7 +8,7 @@ import org.springframework.aot.hint.RuntimeHintsRegistrar;
 import org.springframework.aot.hint.TypeReference;
 import org.springframework.util.ClassUtils;
 
-/** Puts what fenced methods need into a native image. */
+/** Puts what fences and the guards of transactions need into a native image. */
 final class FenceHints implements RuntimeHintsRegistrar {
   private static final String DATA_SOURCES = "org.springframework.jdbc.datasource.";
 
@@ -23,6 +23,24 @@ final class FenceHints implements RuntimeHintsRegistrar {
             type -> type.withMethod("getDataSource", List.of(), ExecutableMode.INVOKE));
 
     registerRouting(hints, loader);
+    registerMybatis(hints, loader);
+  }
+
+  private static void registerMybatis(RuntimeHints hints, @Nullable ClassLoader loader) {
+    hints
+        .reflection()
+        .registerTypeIfPresent(
+            loader,
+            "org.mybatis.spring.SqlSessionHolder",
+            type ->
+                type.withMethod("getSqlSession", List.of(), ExecutableMode.INVOKE)
+                    .withMethod("getExecutorType", List.of(), ExecutableMode.INVOKE))
+        .registerTypeIfPresent(
+            loader,
+            "org.apache.ibatis.session.defaults.DefaultSqlSession",
+            type ->
+                type.withMethod("clearCache", List.of(), ExecutableMode.INVOKE)
+                    .withMethod("flushStatements", List.of(), ExecutableMode.INVOKE));
   }
 
   private static void registerRouting(RuntimeHints hints, @Nullable ClassLoader loader) {

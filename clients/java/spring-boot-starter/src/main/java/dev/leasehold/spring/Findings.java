@@ -19,6 +19,8 @@ final class Findings {
     OFF
   }
 
+  static final String BY_HAND = "a lock that is taken by hand";
+
   private final @Nullable Action override;
   private final Set<String> logged = ConcurrentHashMap.newKeySet();
 
@@ -39,11 +41,22 @@ final class Findings {
 
   /** Old data elsewhere in the session is only a suspicion, since the method may never use it. */
   void reportOldData(Method method, OldData data) {
-    if (data.concernsArgument()) {
+    if (data.isUsed()) {
       reportMistake(method, data.reason());
     } else {
       reportSuspicion(method, data.reason());
     }
+  }
+
+  /** Like {@link #reportMistake}, for a lock that was taken by hand. */
+  void reportMistakeByHand(String lock, String reason) {
+    // Each message is remembered, so a warning leaves out the name.
+    String subject = override == Action.WARN ? BY_HAND : "the lock \"" + lock + "\"";
+    report(Action.FAIL, "%s cannot take effect: %s".formatted(subject, reason));
+  }
+
+  void reportSuspicionByHand(String reason) {
+    report(Action.WARN, "%s may not take effect: %s".formatted(BY_HAND, reason));
   }
 
   /** States a rule that the application may well follow, so this never fails. */

@@ -7,16 +7,28 @@ import java.sql.SQLException;
 import java.sql.Statement;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
+import java.util.function.Consumer;
+import org.springframework.jdbc.datasource.ConnectionHandle;
 import org.springframework.jdbc.datasource.ConnectionHolder;
+import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.ClassUtils;
 
 /**
- * Asks the JDBC connections of this thread's transaction about its snapshot. This class needs
+ * Asks the JDBC connections of this thread's transaction about its state. This class needs
  * spring-jdbc.
  */
 final class JoinedConnections {
   private static final String PGJDBC_CONNECTION = "org.postgresql.PGConnection";
+
+  // Each returns a row if the transaction has written or locked one.
+  private static final String POSTGRESQL_LOCKS =
+      "SELECT 1 WHERE txid_current_if_assigned() IS NOT NULL";
+  private static final String INNODB_LOCKS =
+      "SELECT 1 FROM information_schema.innodb_trx WHERE trx_mysql_thread_id = CONNECTION_ID()"
+          + " AND trx_rows_locked + trx_rows_modified > 0";
+  private static final String H2_LOCKS = "SELECT 1 WHERE TRANSACTION_ID() IS NOT NULL";
 
   private JoinedConnections() {}
 
@@ -95,7 +107,10 @@ final class JoinedConnections {
       if (isAwaitedByProxy(connection) || connection.getAutoCommit()) {
         return true;
       }
-      return isMysql(connection) ? isUnusedOnMysql(connection) : isUnusedOnPostgresql(connection);
+
+      // The guards must not take the probe for one of the application's statements.
+      Connection target = DataSourceUtils.getTargetConnection(connection);
+      return isMysql(target) ? isUnusedOnMysql(target) : isUnusedOnPostgresql(target);
     } catch (SQLException isInProgress) {
       return false;
     }
@@ -144,5 +159,83 @@ final class JoinedConnections {
       return true;
     }
     return false;
+  }
+
+  /**
+   * Passes the SQL of the transaction's further statements of JDBC and MyBatis to a callback.
+   * Returns false if it may miss a write.
+   */
+  static boolean observe(Consumer<String> callback) {
+    List<ConnectionHolder> holders = holders();
+
+    for (ConnectionHolder holder : holders) {
+      ConnectionHandle handle = Objects.requireNonNull(holder.getConnectionHandle());
+      ObservedConnection.install(
+          holder,
+          sql -> {
+            if (isInTransaction(handle.getConnection())) {
+              callback.accept(sql);
+            }
+          });
+    }
+    return MybatisSessions.switchTo(holders.stream().map(ConnectionHolder::getConnection).toList());
+  }
+
+  private static boolean isInTransaction(Connection connection) {
+    try {
+      return !connection.getAutoCommit();
+    } catch (SQLException e) {
+      // The statement reports a broken connection.
+      return false;
+    }
+  }
+
+  /** Only InnoDB gives writes and locking reads the newest rows. */
+  static boolean readsSnapshot(String sql) {
+    try {
+      for (ConnectionHolder holder : holders()) {
+        if (isMysql(holder.getConnection())) {
+          return !Statements.locksAllItReads(sql);
+        }
+      }
+      return true;
+    } catch (SQLException e) {
+      // The statement reports a broken connection.
+      return false;
+    }
+  }
+
+  /** Returns whether the transaction has written or locked a row. It takes no new snapshot. */
+  static boolean haveLockedRows() {
+    return !areAwaited()
+        && holders().stream()
+            .map(ConnectionHolder::getConnection)
+            .anyMatch(JoinedConnections::hasLockedRows);
+  }
+
+  private static boolean hasLockedRows(Connection connection) {
+    if (isAwaitedByProxy(connection) || !isInTransaction(connection)) {
+      return false;
+    }
+
+    Connection target = DataSourceUtils.getTargetConnection(connection);
+    try {
+      return switch (target.getMetaData().getDatabaseProductName()) {
+        case "PostgreSQL" -> !isUnused(target) && hasRow(target, POSTGRESQL_LOCKS);
+        case "MySQL", "MariaDB" -> hasRow(target, INNODB_LOCKS);
+        case "H2" -> hasRow(target, H2_LOCKS);
+        default -> true;
+      };
+    } catch (SQLException e) {
+      // InnoDB's table needs the privilege PROCESS, but its own timeout ends a wait for a row.
+      return false;
+    }
+  }
+
+  private static boolean hasRow(Connection connection, String query) throws SQLException {
+    try (Statement probe = connection.createStatement();
+        ResultSet rows = probe.executeQuery(query)) {
+      return rows.next();
+    }
   }
 }

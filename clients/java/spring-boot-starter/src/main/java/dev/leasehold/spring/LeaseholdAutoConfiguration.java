@@ -142,6 +142,12 @@ public final class LeaseholdAutoConfiguration {
     return new TransactionGuard();
   }
 
+  @Bean
+  static ManualLocks leaseholdManualLocks(
+      ConfigurableListableBeanFactory beans, Environment environment) {
+    return new ManualLocks(beans, environment);
+  }
+
   /** Enables proxies even with {@code spring.aop.auto=false}. */
   static final class ProxyRegistrar implements ImportBeanDefinitionRegistrar {
     @Override

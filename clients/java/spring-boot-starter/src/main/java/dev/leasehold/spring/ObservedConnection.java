@@ -8,11 +8,14 @@ import java.sql.Connection;
 import java.sql.Statement;
 import java.util.Objects;
 import java.util.function.Consumer;
+import java.util.function.Supplier;
 import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
+import org.springframework.jdbc.datasource.ConnectionHandle;
 import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.jdbc.datasource.ConnectionProxy;
 import org.springframework.util.ReflectionUtils;
+import org.springframework.util.function.SingletonSupplier;
 
 /** Passes the SQL of each statement of a transaction's connection to a callback. */
 final class ObservedConnection implements InvocationHandler {
@@ -20,12 +23,12 @@ final class ObservedConnection implements InvocationHandler {
   private static final Pattern TAKES_SQL = Pattern.compile("prepare.*|execute.*|addBatch");
 
   /** The connection, or one of its plain statements. */
-  private final Object target;
+  private final Supplier<?> source;
 
   private final Consumer<String> callback;
 
-  private ObservedConnection(Object target, Consumer<String> callback) {
-    this.target = target;
+  private ObservedConnection(Supplier<?> source, Consumer<String> callback) {
+    this.source = source;
     this.callback = callback;
   }
 
@@ -34,7 +37,10 @@ final class ObservedConnection implements InvocationHandler {
    * do, since the transaction manager keeps a reference to this one.
    */
   static void install(ConnectionHolder holder, Consumer<String> callback) {
-    Object proxy = observe(holder.getConnection(), ConnectionProxy.class, callback);
+    // A JPA session may take its connection only at its first statement.
+    ConnectionHandle handle = Objects.requireNonNull(holder.getConnectionHandle());
+    Object proxy =
+        observe(SingletonSupplier.of(handle::getConnection), ConnectionProxy.class, callback);
 
     Method setter =
         Objects.requireNonNull(
@@ -43,16 +49,17 @@ final class ObservedConnection implements InvocationHandler {
     ReflectionUtils.invokeMethod(setter, holder, proxy);
   }
 
-  private static Object observe(Object target, Class<?> type, Consumer<String> callback) {
+  private static Object observe(Supplier<?> source, Class<?> type, Consumer<String> callback) {
     return Proxy.newProxyInstance(
         ConnectionProxy.class.getClassLoader(),
         new Class<?>[] {type},
-        new ObservedConnection(target, callback));
+        new ObservedConnection(source, callback));
   }
 
   @Override
   @SuppressWarnings("ReferenceEquality")
   public @Nullable Object invoke(Object proxy, Method method, Object[] arguments) throws Throwable {
+    Object target = source.get();
     if (method.getName().equals("getTargetConnection")) {
       return target;
     }
@@ -71,7 +78,7 @@ final class ObservedConnection implements InvocationHandler {
     try {
       Object result = method.invoke(target, arguments);
       return method.getReturnType() == Statement.class
-          ? observe(result, Statement.class, callback)
+          ? observe(() -> result, Statement.class, callback)
           : result;
     } catch (InvocationTargetException e) {
       throw e.getTargetException();

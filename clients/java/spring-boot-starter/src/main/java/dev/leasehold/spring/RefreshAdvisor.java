@@ -1,31 +1,25 @@
 package dev.leasehold.spring;
 
 import dev.leasehold.spring.hibernate.JpaSession;
+import dev.leasehold.spring.hibernate.OldData;
 import java.lang.reflect.Method;
 import java.util.List;
+import java.util.function.Consumer;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.aopalliance.intercept.MethodInvocation;
 import org.jspecify.annotations.Nullable;
 import org.springframework.aop.ProxyMethodInvocation;
 import org.springframework.aop.support.StaticMethodMatcherPointcutAdvisor;
-import org.springframework.beans.factory.ListableBeanFactory;
-import org.springframework.transaction.support.TransactionSynchronizationManager;
-import org.springframework.util.ClassUtils;
 
 /**
- * Refreshes the JPA sessions of a {@link Locked} method without a fence, since they keep the
- * entities from before its lock. {@link AdvisorOrder} puts it inside the method's transaction.
+ * Refreshes the sessions of JPA and MyBatis for a {@link Locked} method without a fence, since they
+ * keep what was read before its lock. {@link AdvisorOrder} puts it inside the method's transaction.
  */
 @SuppressWarnings("serial") // a proxy that takes locks is never serialized
 final class RefreshAdvisor extends StaticMethodMatcherPointcutAdvisor {
   private static final String ATTRIBUTE = RefreshAdvisor.class.getName();
 
-  private static final List<String> OPEN_IN_VIEW_CLASSES =
-      List.of(
-          "org.springframework.orm.jpa.support.OpenEntityManagerInViewInterceptor",
-          "org.springframework.orm.jpa.support.OpenEntityManagerInViewFilter");
-
-  private record Request(boolean isJoined) {}
+  private record Request(boolean isJoined, boolean wasHeld) {}
 
   private final LockedAdvisor lock;
 
@@ -36,30 +30,22 @@ final class RefreshAdvisor extends StaticMethodMatcherPointcutAdvisor {
     setAdvice((MethodInterceptor) this::invoke);
   }
 
-  /** Returns whether the application keeps a session for the whole of a web request. */
-  static boolean hasOpenInView(ListableBeanFactory beans) {
-    ClassLoader loader = RefreshAdvisor.class.getClassLoader();
-
-    return OPEN_IN_VIEW_CLASSES.stream()
-        .filter(name -> ClassUtils.isPresent(name, loader))
-        .map(name -> ClassUtils.resolveClassName(name, loader))
-        .anyMatch(type -> beans.getBeanNamesForType(type, true, false).length > 0);
-  }
-
   /**
-   * Marks a call that acquires a lock. One that only re-enters its locks needs no refresh.
+   * Marks a call whose locks may be newer than its caller's data.
    *
    * @param isJoined whether it joins its caller's transaction
+   * @param wasHeld whether the thread has the locks, and so may have loaded the arguments safely
    */
-  static void requestRefresh(MethodInvocation call, boolean isJoined) {
+  static void requestRefresh(MethodInvocation call, boolean isJoined, boolean wasHeld) {
     if (call instanceof ProxyMethodInvocation invocation) {
-      invocation.setUserAttribute(ATTRIBUTE, new Request(isJoined));
+      invocation.setUserAttribute(ATTRIBUTE, new Request(isJoined, wasHeld));
     }
   }
 
   @Override
   public boolean matches(Method method, Class<?> targetClass) {
-    return JpaSession.HAS_HIBERNATE && lock.matches(method, targetClass);
+    return (JpaSession.HAS_HIBERNATE || MybatisSessions.HAS_MYBATIS)
+        && lock.matches(method, targetClass);
   }
 
   private @Nullable Object invoke(MethodInvocation call) throws Throwable {
@@ -68,22 +54,20 @@ final class RefreshAdvisor extends StaticMethodMatcherPointcutAdvisor {
       return call.proceed();
     }
 
-    List<JpaSession> sessions =
-        TransactionSynchronizationManager.getResourceMap().values().stream()
-            .map(JpaSession::ofResource)
-            .toList();
-    List<JpaSession> filled = sessions.stream().filter(JpaSession::hasEntities).toList();
-    if (!filled.isEmpty() && (request.isJoined() || !lock.watchesJpa())) {
-      adviseOfEntities(call.getMethod());
-      return call.proceed();
-    }
+    MybatisSessions.clearCaches();
 
-    try {
+    // The end of the method's own transaction also ends the refresh.
+    List<JpaSession> sessions = JpaSession.all();
+    List<Runnable> endings =
+        sessions.stream()
+            .filter(session -> request.isJoined() || !session.isInTransaction())
+            .map(JpaSession::limitRefresh)
+            .toList();
+
+    try (Scope _ = () -> endings.forEach(Runnable::run)) {
       // An empty session has nothing to refresh, but it knows which arguments are detached.
-      sessions.forEach(session -> refresh(session, call));
+      sessions.forEach(session -> refresh(session, call, request));
       return call.proceed();
-    } finally {
-      filled.forEach(JpaSession::endRefresh);
     }
   }
 
@@ -93,25 +77,12 @@ final class RefreshAdvisor extends StaticMethodMatcherPointcutAdvisor {
         : null;
   }
 
-  /**
-   * A refresh lasts until the transaction ends, so it would change the filtered collections of a
-   * caller whose transaction the method joins. And without a history, it would mistake a filtered
-   * query for another writer's change. Many methods never use those entities, so this must not fail
-   * even with {@code verify=fail}.
-   */
-  private void adviseOfEntities(Method method) {
-    lock.findings()
-        .advise(
-            ("@Locked may not take effect on %s: its caller's JPA session keeps the entities that it"
-                    + " loaded before the lock, so an update to them can be lost: put @Locked on the"
-                    + " outermost transactional method")
-                .formatted(ClassUtils.getQualifiedMethodName(method)));
-  }
-
-  private void refresh(JpaSession session, MethodInvocation call) {
+  private void refresh(JpaSession session, MethodInvocation call, Request request) {
     Findings findings = lock.findings();
+    Consumer<OldData> doubts =
+        request.wasHeld() ? _ -> {} : data -> findings.reportOldData(call.getMethod(), data);
 
     session.endImplicitTransaction();
-    session.refresh(call, data -> findings.reportOldData(call.getMethod(), data), findings::advise);
+    session.refresh(call, doubts, findings::advise);
   }
 }

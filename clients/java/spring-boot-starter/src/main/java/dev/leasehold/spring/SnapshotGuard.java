@@ -6,9 +6,7 @@ import java.sql.SQLException;
 import java.util.Collections;
 import java.util.HashSet;
 import java.util.List;
-import java.util.Locale;
 import java.util.Set;
-import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.transaction.support.TransactionSynchronization;
@@ -22,14 +20,6 @@ final class SnapshotGuard implements TransactionSynchronization {
   /** The guard of this thread's transaction, unless that is suspended. */
   private static final ThreadLocal<SnapshotGuard> CURRENT = new ThreadLocal<>();
 
-  private static final Pattern WRITE = Pattern.compile("(insert|update|delete|replace)\\s.*");
-  private static final Pattern LOCKING_READ =
-      Pattern.compile(
-          "select .* (for (update|share)|lock in share mode)( nowait| skip locked| wait \\d+)?");
-
-  /** A subquery, a second statement or a comment could hide a plain read. */
-  private static final Pattern HIDDEN_READ = Pattern.compile(".\\bselect\\b|;|--|#|/\\*");
-
   /** The locks that are newer than the snapshot. They are kept until the transaction ends. */
   private final Set<String> lateLocks = new HashSet<>();
 
@@ -39,11 +29,6 @@ final class SnapshotGuard implements TransactionSynchronization {
   private @Nullable Method method;
 
   private @Nullable RuntimeException rejection;
-
-  interface Scope extends AutoCloseable {
-    @Override
-    void close();
-  }
 
   private SnapshotGuard(Findings findings) {
     this.findings = findings;
@@ -106,18 +91,11 @@ final class SnapshotGuard implements TransactionSynchronization {
   private static boolean readsSnapshot(Connection connection, String sql) {
     try {
       return !connection.getAutoCommit()
-          && !(JoinedConnections.isMysql(connection) && locksAllItReads(sql));
+          && !(JoinedConnections.isMysql(connection) && Statements.locksAllItReads(sql));
     } catch (SQLException e) {
       // The statement reports a broken connection.
       return false;
     }
-  }
-
-  private static boolean locksAllItReads(String sql) {
-    String text = sql.strip().toLowerCase(Locale.ROOT).replaceAll("\\s+", " ");
-
-    return !HIDDEN_READ.matcher(text).find()
-        && (WRITE.matcher(text).matches() || LOCKING_READ.matcher(text).matches());
   }
 
   @Override

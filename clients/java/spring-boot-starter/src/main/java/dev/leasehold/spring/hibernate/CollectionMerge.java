@@ -131,11 +131,15 @@ final class CollectionMerge {
   }
 
   private void installStandIn() {
-    boolean mayHideMembers =
-        own.wasInitialized() && mayBeFiltered() && rows.of(own).size() < rows.of(stored).size();
+    boolean isFiltered = own.wasInitialized() && mayBeFiltered();
+    boolean differs =
+        isFiltered && !rows.isSame(rows.snapshotOf(own), rows.of(stored), /* mayBeRounded= */ true);
+    boolean mayHideMembers = isFiltered && rows.of(own).size() < rows.of(stored).size();
 
     StandIn standIn = StandIn.install(refresh, owner, property, own, stored);
-    if (mayHideMembers) {
+    if (differs && refresh.arguments.areUnknown()) {
+      standIn.rejectLazyLoad();
+    } else if (mayHideMembers) {
       refresh.hooks.afterTransaction(standIn::adviseIfFullyLoaded);
     }
   }

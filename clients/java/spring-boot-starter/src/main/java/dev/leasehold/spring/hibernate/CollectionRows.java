@@ -13,6 +13,7 @@ import org.hibernate.collection.spi.PersistentBag;
 import org.hibernate.collection.spi.PersistentCollection;
 import org.hibernate.collection.spi.PersistentSet;
 import org.hibernate.engine.spi.EntityKey;
+import org.hibernate.engine.spi.SessionFactoryImplementor;
 import org.hibernate.engine.spi.SessionImplementor;
 import org.hibernate.persister.collection.CollectionPersister;
 import org.hibernate.type.CollectionType;
@@ -29,9 +30,11 @@ final class CollectionRows {
 
   private final CollectionPersister role;
   private final ColumnValues columns;
+  private final SessionFactoryImplementor factory;
 
   CollectionRows(SessionImplementor session, CollectionPersister role) {
     this.role = role;
+    this.factory = session.getFactory();
     this.columns = new ColumnValues(session);
     this.elementType = typeOf(role).getElementType(session.getFactory());
   }
@@ -76,6 +79,19 @@ final class CollectionRows {
 
   List<Row> of(PersistentCollection<?> collection) {
     return rowsOf(collection.getValue());
+  }
+
+  /** Returns rows that later changes leave alone. Of an unloaded collection, only its additions. */
+  List<Row> copyOf(PersistentCollection<?> collection) {
+    if (!collection.wasInitialized()) {
+      List<Row> added = new ArrayList<>();
+      collection.queuedAdditionIterator().forEachRemaining(each -> added.add(new Row(null, each)));
+      return List.copyOf(added);
+    }
+
+    return of(collection).stream()
+        .map(row -> new Row(row.index(), elementType.deepCopy(row.element(), factory)))
+        .toList();
   }
 
   /** Takes the value of an entity's property, which need not be one of Hibernate's wrappers. */

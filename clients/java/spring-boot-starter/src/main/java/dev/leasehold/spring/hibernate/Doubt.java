@@ -8,6 +8,10 @@ enum Doubt {
       "%s differs from the database, perhaps only because a query has filtered it, so it keeps its"
           + " members: pass the ID, and query the members inside the locked method"),
 
+  FILTERED_BY_HAND(
+      "%s differs from the database, perhaps only because a query before the lock has filtered it:"
+          + " query the members under the lock"),
+
   OWN_WRITE(
       "%s differs from the database, perhaps only by this request's own writes, so it keeps its old"
           + " data and an update can be lost: clear the EntityManager after such a write, pass the"
@@ -36,7 +40,8 @@ enum Doubt {
   }
 
   OldData about(String subject) {
-    return new OldData(template.formatted(subject), /* concernsArgument= */ this == DETACHED);
+    return new OldData(
+        template.formatted(subject), /* isUsed= */ this == DETACHED || this == FILTERED_BY_HAND);
   }
 
   /** Also names the argument without which the method would see the stored data. */
@@ -47,6 +52,6 @@ enum Doubt {
                 argument.getType().getSimpleName(),
                 argument.getName(),
                 template.formatted(subject));
-    return new OldData(reason, /* concernsArgument= */ true);
+    return new OldData(reason, /* isUsed= */ true);
   }
 }

@@ -1,5 +1,8 @@
 package dev.leasehold.spring.hibernate;
 
+import java.util.Optional;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.Supplier;
 import java.util.regex.Pattern;
 import org.hibernate.Version;
 import org.hibernate.engine.spi.EntityEntry;
@@ -52,6 +55,14 @@ final class Internals {
       }
       mismatch = e;
     }
+  }
+
+  /** Like {@link #attempt}, for a step with a result. */
+  static <T> Optional<T> find(Supplier<T> step) {
+    AtomicReference<T> result = new AtomicReference<>();
+
+    attempt(() -> result.set(step.get()));
+    return Optional.ofNullable(result.get());
   }
 
   /** Since Hibernate 6.6, a fetch join skips a property that it remembers having loaded. */

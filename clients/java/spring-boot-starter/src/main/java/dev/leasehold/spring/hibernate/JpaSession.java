@@ -1,6 +1,8 @@
 package dev.leasehold.spring.hibernate;
 
+import java.util.List;
 import java.util.Optional;
+import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import org.aopalliance.intercept.MethodInvocation;
 import org.jspecify.annotations.Nullable;
@@ -28,12 +30,20 @@ public interface JpaSession {
         : NONE;
   }
 
+  /** Returns the sessions that Spring has bound to this thread. */
+  static List<JpaSession> all() {
+    return TransactionSynchronizationManager.getResourceMap().values().stream()
+        .map(JpaSession::ofResource)
+        .filter(session -> !session.equals(NONE))
+        .toList();
+  }
+
   /** Returns the session of a resource that Spring has bound to this thread. */
   static JpaSession ofResource(@Nullable Object resource) {
     return HAS_HIBERNATE ? HibernateSession.of(resource) : NONE;
   }
 
-  /** Watches each factory. That costs time and memory, so it needs a fence or open-in-view. */
+  /** Watches each factory, so that its later sessions have the history that a refresh needs. */
   static void watchAll(BeanFactory beans) {
     if (HAS_HIBERNATE) {
       HibernateSession.watchAll(beans);
@@ -76,10 +86,31 @@ public interface JpaSession {
   default void refresh(MethodInvocation call, Consumer<OldData> doubts, Consumer<String> advice) {}
 
   /**
-   * Gives the caller its own view of the entities back after a refresh outside of a transaction.
-   * Inside one, its completion does so.
+   * Refreshes the session for the work under a lock that was taken by hand. That work may use any
+   * entity, so a collection that the request has filtered is reported when it is loaded again.
    */
-  default void endRefresh() {}
+  default void refreshByHand(String lock, Consumer<OldData> doubts, Consumer<String> advice) {}
+
+  /**
+   * Is called before a refresh that ends before any current transaction does. Returns the step that
+   * gives the caller its own view of the entities back.
+   */
+  default Runnable limitRefresh() {
+    return () -> {};
+  }
+
+  /** Returns whether a transaction of this session is open. Its completion ends each refresh. */
+  default boolean isInTransaction() {
+    return false;
+  }
+
+  /** Returns a test of whether the session has unflushed changes that it does not have now. */
+  default BooleanSupplier watchChanges() {
+    return () -> false;
+  }
+
+  /** Adds a callback that gets the SQL of each statement until the transaction ends. */
+  default void observeStatements(Consumer<String> callback) {}
 
   /** Returns the callback that tells a later refresh about this transaction's JDBC statements. */
   default Optional<Consumer<String>> jdbcListener() {

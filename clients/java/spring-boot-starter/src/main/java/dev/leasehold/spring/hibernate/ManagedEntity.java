@@ -65,10 +65,12 @@ final class ManagedEntity {
 
   /** For a read-only entity, which has no loaded state, copies the current values. */
   static Object[] loadedState(SessionImplementor session, Object instance, EntityEntry entry) {
-    if (entry.getLoadedState() != null) {
-      return entry.getLoadedState();
-    }
+    return entry.getLoadedState() != null
+        ? entry.getLoadedState()
+        : copyValues(session, instance, entry);
+  }
 
+  static Object[] copyValues(SessionImplementor session, Object instance, EntityEntry entry) {
     Type[] types = entry.getPersister().getPropertyTypes();
     Object[] values = entry.getPersister().getValues(instance);
     for (int i = 0; i < types.length; i++) {

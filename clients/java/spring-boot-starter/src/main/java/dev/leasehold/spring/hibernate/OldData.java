@@ -5,6 +5,6 @@ package dev.leasehold.spring.hibernate;
  * part of the API.
  *
  * @param reason names the data and the remedy
- * @param concernsArgument whether the method gets this data through one of its arguments
+ * @param isUsed whether an argument leads to this data, or the locked work has asked for it
  */
-public record OldData(String reason, boolean concernsArgument) {}
+public record OldData(String reason, boolean isUsed) {}

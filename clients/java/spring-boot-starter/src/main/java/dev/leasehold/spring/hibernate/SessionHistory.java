@@ -10,6 +10,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.WeakHashMap;
+import java.util.function.Consumer;
 import org.hibernate.SessionEventListener;
 import org.hibernate.collection.spi.PersistentCollection;
 import org.hibernate.engine.spi.CollectionEntry;
@@ -109,6 +110,8 @@ final class SessionHistory implements SessionEventListener {
   /** For each kind of direct write, the value of {@code writeCount} after the last one. */
   private final Map<SqlText.Write, Long> directWrites = new HashMap<>();
 
+  private final List<Consumer<String>> statementCallbacks = new ArrayList<>();
+
   private long writeCount;
   private boolean isInserting;
   private boolean isUpdating;
@@ -177,10 +180,16 @@ final class SessionHistory implements SessionEventListener {
     SqlText text = new SqlText(sql);
     for (Object resource : TransactionSynchronizationManager.getResourceMap().values()) {
       if (JpaSession.ofResource(resource) instanceof HibernateSession bound) {
-        bound.history().noteQuery(text);
+        SessionHistory history = bound.history();
+        history.statementCallbacks.forEach(callback -> callback.accept(sql));
+        history.noteQuery(text);
       }
     }
     noteWrites(text);
+  }
+
+  void observeStatements(Consumer<String> callback) {
+    statementCallbacks.add(callback);
   }
 
   static void noteWrites(SqlText text) {
@@ -294,6 +303,7 @@ final class SessionHistory implements SessionEventListener {
     if (!hasFilters() || !entry.getLoadedPersister().isAffectedByEnabledFilters(session)) {
       lazilyLoaded.add(entry);
     }
+    hooks.onLazyLoad(collection);
   }
 
   void noteCollectionWrite(Object owner, PersistentCollection<?> collection) {
@@ -372,6 +382,7 @@ final class SessionHistory implements SessionEventListener {
   public void transactionCompletion(boolean successful) {
     isInserting = false;
     isUpdating = false;
+    statementCallbacks.clear();
   }
 
   @Override

@@ -13,7 +13,7 @@ import org.hibernate.persister.collection.CollectionPersister;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Replaces a collection that the request has filtered or written, for one fenced transaction.
+ * Replaces a collection that the request has filtered or written, for one locked method.
  *
  * <p>The method gets an unloaded collection, as in a new session, so it sees the stored members or
  * the result of its own fetch join. Afterwards the caller, which may be iterating over its own
@@ -40,6 +40,11 @@ final class StandIn {
 
   /** Whether a change to the replacement has reached a flush. */
   private boolean isChanged;
+
+  /** Whether a lazy load would give the work other members than it may expect. */
+  private boolean rejectsLazyLoad;
+
+  private boolean isLoadingForFlush;
 
   private StandIn(
       SessionRefresh refresh,
@@ -71,8 +76,7 @@ final class StandIn {
 
     standIn.excludeFromBatches();
     standIn.takeUnflushedChanges();
-    refresh.hooks.beforeFlush(standIn::noteChanges);
-    refresh.hooks.afterTransaction(standIn::giveBack);
+    refresh.hooks.add(standIn, standIn.replacement);
     return standIn;
   }
 
@@ -86,6 +90,26 @@ final class StandIn {
                   + " filtered them: if the method needs that filter, repeat the query inside it")
               .formatted(role.getRole()));
     }
+  }
+
+  /** The work may be meant for the filtered members, and must not silently get all of them. */
+  void rejectLazyLoad() {
+    rejectsLazyLoad = true;
+
+    // The caller's unflushed change has loaded it, so a later use cannot be noticed.
+    if (replacement.wasInitialized()) {
+      refresh.oldData.add(Doubt.FILTERED_BY_HAND.about(role.getRole()));
+    }
+  }
+
+  void onLazyLoad() {
+    if (rejectsLazyLoad && !isLoadingForFlush) {
+      refresh.lateDoubts.accept(Doubt.FILTERED_BY_HAND.about(role.getRole()));
+    }
+  }
+
+  boolean awaitsFlush() {
+    return rows.isModified(replacement) || (!isReassigned() && rows.isModified(own));
   }
 
   /** Loading another owner's collection must not fill this one ahead of the method's query. */
@@ -112,7 +136,7 @@ final class StandIn {
     return original != own;
   }
 
-  private void noteChanges() {
+  void noteChanges() {
     if (context.getCollectionEntry(replacement) == null) {
       return;
     }
@@ -122,12 +146,13 @@ final class StandIn {
 
     if (rows.isModified(replacement)) {
       // Hibernate adds to some collections without loading them.
+      isLoadingForFlush = true;
       Hibernate.initialize(replacement);
       isChanged = true;
     }
   }
 
-  private void giveBack() {
+  void giveBack() {
     if (mustStay()) {
       owner.rejectFlushIf(() -> rows.isModified(own), role.getRole());
       return;
@@ -148,11 +173,11 @@ final class StandIn {
 
   /** Returns whether the caller's collection cannot take the transaction's changes. */
   private boolean mustStay() {
-    boolean awaitsFlush =
+    boolean isUnsaved =
         replacement.isDirty() && refresh.session.getHibernateFlushMode() == FlushMode.MANUAL;
     boolean canCopy = !isReassigned() && rows.canCopyChanges(own);
 
-    return !owner.hasValue(property, replacement) || awaitsFlush || (isChanged && !canCopy);
+    return !owner.hasValue(property, replacement) || isUnsaved || (isChanged && !canCopy);
   }
 
   /** The method may have returned the replacement, so it must stay readable without a session. */
