@@ -1,9 +1,15 @@
 package shop;
 
 import jakarta.persistence.ElementCollection;
+import jakarta.persistence.Embeddable;
 import jakarta.persistence.Entity;
 import jakarta.persistence.EntityManagerFactory;
+import jakarta.persistence.FetchType;
 import jakarta.persistence.Id;
+import jakarta.persistence.Lob;
+import java.sql.Blob;
+import java.sql.Clob;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -22,7 +28,7 @@ import org.springframework.orm.jpa.vendor.HibernateJpaVendorAdapter;
 import org.springframework.transaction.annotation.EnableTransactionManagement;
 import org.springframework.web.context.request.ServletWebRequest;
 
-/** JPA with one entity and no web server, for tests that need an application of their own. */
+/** JPA with few entities and no web server, for tests that need an application of their own. */
 @EnableTransactionManagement
 class SmallJpaApp {
   static final StatementInspector INSPECTOR = sql -> sql;
@@ -32,6 +38,21 @@ class SmallJpaApp {
     @Id long id;
     long stock;
     @ElementCollection Set<String> labels;
+  }
+
+  @Entity(name = "room")
+  static class Room {
+    @Id long id;
+    long visits;
+    @Lob Blob photo;
+    @Lob Clob notes;
+    Seats seats = new Seats();
+  }
+
+  @Embeddable
+  static class Seats {
+    @ElementCollection(fetch = FetchType.EAGER)
+    Set<String> guests = new HashSet<>();
   }
 
   static App start(Class<?> service, String... properties) {
@@ -65,7 +86,8 @@ class SmallJpaApp {
     var factory = new LocalContainerEntityManagerFactoryBean();
     factory.setDataSource(source);
     factory.setJpaVendorAdapter(new HibernateJpaVendorAdapter());
-    factory.setManagedTypes(PersistenceManagedTypes.of(Shelf.class.getName()));
+    factory.setManagedTypes(
+        PersistenceManagedTypes.of(Shelf.class.getName(), Room.class.getName()));
     factory.setJpaPropertyMap(
         Map.of(
             "hibernate.hbm2ddl.auto",

@@ -110,12 +110,32 @@ final class CollectionMerge {
       installStandIn();
     } else if (!isSupported()) {
       owner.doubts.add(doubt.about(role.getRole()));
+      if (doubt == Doubt.UNSUPPORTED && isComparable()) {
+        rejectChanges();
+      }
     } else if (argument.isPresent()) {
       owner.doubts.add(doubt.about(role.getRole(), argument.get()));
     } else if (!hasStoredMembers || !role.isInverse()) {
       // The unflushed change does more than repeat what the members' own rows say.
       throw ManagedEntity.conflict(role.getRole());
     }
+  }
+
+  /**
+   * Another writer has changed the collection, so a change that builds on its members must fail.
+   */
+  private void rejectChanges() {
+    // The check lasts as long as the session, so it must not keep this refresh's copies alive.
+    ManagedEntity entity = owner;
+    CollectionRows members = rows;
+    PersistentCollection<?> outdated = own;
+    int index = property;
+
+    owner.rejectFlushIf(
+        () ->
+            entity.isManaging(outdated)
+                && (members.isModified(outdated) || !entity.contains(index, outdated)),
+        role.getRole());
   }
 
   private boolean hasStoredMembers() {
@@ -220,10 +240,12 @@ final class CollectionMerge {
   }
 
   private boolean isSupported() {
-    boolean isComparable =
-        rows.of(stored).stream()
-            .allMatch(row -> refresh.columns.isComparable(elementType, row.element()));
-    return !isEmbedded() && !role.isArray() && isComparable;
+    return !isEmbedded() && !role.isArray() && isComparable();
+  }
+
+  private boolean isComparable() {
+    return rows.of(stored).stream()
+        .allMatch(row -> refresh.columns.isComparable(elementType, row.element()));
   }
 
   private boolean isEmbedded() {

@@ -109,7 +109,7 @@ final class ColumnValues {
 
   /** Returns false for a LOB, or if a converter encrypts a value that has no {@code equals}. */
   boolean isComparable(Type type, @Nullable Object value) {
-    if (value instanceof Blob || value instanceof Clob) {
+    if (isLob(value)) {
       return false;
     }
     if (value == null || !(type instanceof CompositeType embedded)) {
@@ -119,6 +119,10 @@ final class ColumnValues {
     Type[] types = embedded.getSubtypes();
     Object[] parts = partsOf(embedded, value);
     return IntStream.range(0, types.length).allMatch(i -> isComparable(types[i], parts[i]));
+  }
+
+  static boolean isLob(@Nullable Object value) {
+    return value instanceof Blob || value instanceof Clob;
   }
 
   /** Identifies an entity of any session, without loading it. Returns null if it has no ID yet. */

@@ -135,6 +135,28 @@ final class ManagedEntity {
     return valueOf(property) == value;
   }
 
+  /** Returns false once the collection has left the session, as by JPA's {@code refresh}. */
+  boolean isManaging(PersistentCollection<?> collection) {
+    return context.getCollectionEntry(collection) != null;
+  }
+
+  /** Returns whether the property is this collection, or an embedded value that contains it. */
+  boolean contains(int property, PersistentCollection<?> collection) {
+    return contains(persister.getPropertyTypes()[property], valueOf(property), collection);
+  }
+
+  @SuppressWarnings("ReferenceEquality")
+  private boolean contains(Type type, @Nullable Object value, PersistentCollection<?> collection) {
+    if (!(type instanceof CompositeType embedded)) {
+      // The property of an array has the array itself, and not Hibernate's wrapper.
+      return value == collection.getValue();
+    }
+
+    Type[] types = embedded.getSubtypes();
+    Object[] parts = new ColumnValues(session).partsOf(embedded, value);
+    return IntStream.range(0, types.length).anyMatch(i -> contains(types[i], parts[i], collection));
+  }
+
   /** Works after a flush too, which gives the entity another array than {@code loaded}. */
   void setLoadedValue(int property, @Nullable Object value) {
     Object[] state = Objects.requireNonNullElse(entry.getLoadedState(), loaded);
