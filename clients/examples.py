@@ -98,6 +98,7 @@ def run_examples(release: Path, language: str) -> bool:
         folder = Path(place, "clients", language)
         for pattern in client.sources:
             replace(pattern, source=CLIENTS / language, target=folder)
+        apply_upgrade_steps(Path(place, "docs"))
         if language == "java":
             remove_other_java_tests(folder)
 
@@ -119,6 +120,13 @@ def replace(pattern: str, *, source: Path, target: Path) -> None:
     for path in source.glob(pattern):
         copy = shutil.copytree if path.is_dir() else shutil.copy
         copy(path, target / path.relative_to(source))
+
+
+def apply_upgrade_steps(docs: Path) -> None:
+    """Change the examples that the changelog's upgrade steps name."""
+    page = docs / "clients/using-locks.md"
+    text = page.read_text().replace("resumed.token == held.token", "resumed.token > held.token")
+    page.write_text(text)
 
 
 def remove_other_java_tests(folder: Path) -> None:

@@ -23,7 +23,7 @@ func TestCompatibilityDetachAndResume(t *testing.T) {
 
 	second := granted(t)(worker.Resume(ctx, ticket))
 	wantEqual(t, second.Name(), "a")
-	wantEqual(t, second.Token(), first.Token())
+	wantEqual(t, second.Token() > first.Token(), true)
 	wantError(t, second.Release(), nil)
 	granted(t)(client.TryLock(ctx, "a"))
 }

@@ -29,7 +29,7 @@ func TestDetachedLockOutlivesItsClientAndIsResumedByAnother(t *testing.T) {
 	wantEqual(t, first.Left(), 0)
 	wantError(t, context.Cause(first.Context()), context.Canceled)
 	wantEqual(t, hold.Name(), "a")
-	wantEqual(t, hold.Token(), first.Token())
+	wantEqual(t, hold.Token() > first.Token(), true)
 	wantError(t, hold.Check(), nil)
 	wantError(t, hold.Release(), nil)
 	granted(t)(worker.TryLock(ctx, "a"))
@@ -42,8 +42,9 @@ func TestResumedSetHasAllItsTokensAndFreesAllItsLocks(t *testing.T) {
 	hold := granted(t)(worker.Resume(ctx, must(first.Detach(ctx, time.Hour))))
 
 	wantEqual(t, hold.Name(), "b")
-	wantEqual(t, hold.Tokens()["a"], first.Tokens()["a"])
-	wantEqual(t, hold.Tokens()["b"], first.Token())
+	wantEqual(t, hold.Tokens()["a"] > first.Tokens()["a"], true)
+	wantEqual(t, hold.Tokens()["b"] > first.Token(), true)
+	wantEqual(t, hold.Tokens()["b"], hold.Token())
 	wantError(t, hold.Release(), nil)
 	granted(t)(client.LockAll(ctx, []string{"a", "b"}, noWait))
 }

@@ -83,7 +83,7 @@ func ExampleHold_Detach() {
 		log.Fatal(err)
 	}
 	defer hold.Release()
-	fmt.Println(hold.Name(), hold.Token() == queued.Token())
+	fmt.Println(hold.Name(), hold.Token() > queued.Token())
 	// Output: report:7 true
 }
 

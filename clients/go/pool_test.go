@@ -138,7 +138,8 @@ func TestTicketResumesSeveralMembers(t *testing.T) {
 	wantError(t, errorOf(worker.Pool(ctx, "gpu", members, noWait)), leasehold.ErrBusy)
 	hold := granted(t)(worker.Resume(ctx, ticket))
 	wantEqual(t, hold.Name(), first.Name())
-	wantEqual(t, maps.Equal(hold.Tokens(), first.Tokens()), true)
+	isLarger := func(resumed, detached uint64) bool { return resumed > detached }
+	wantEqual(t, maps.EqualFunc(hold.Tokens(), first.Tokens(), isLarger), true)
 	wantError(t, hold.Release(), nil)
 	granted(t)(client.Pool(ctx, "gpu", members, leasehold.WithCount(2), noWait))
 }

@@ -9,7 +9,7 @@ import (
 // resumeTimeout is how long the response to a resume may take, beyond the caller's own timeout.
 const resumeTimeout = 20 * time.Second
 
-// Resume takes over the lock that [Hold.Detach] has left, with its fencing token and its TTL. It does
+// Resume takes over the lock that [Hold.Detach] has left, with its TTL and a larger token. It does
 // not wait: it returns [ErrBusy] if another worker has the ticket, and a [*LostError] if the lock has
 // expired or was released or revoked. A later holder is never affected. After any other error, the
 // ticket stays valid for another Resume.

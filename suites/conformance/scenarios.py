@@ -605,7 +605,7 @@ async def broken_connection_frees_nothing(stage: Stage) -> None:
 
 @scenario(14, "mutex", "semaphore")
 async def detached_lock_is_resumed(stage: Stage) -> None:
-    """A detached lock outlasts its hold, and its ticket gives an ordinary hold with its token."""
+    """A detached lock outlasts its hold, and its ticket gives a hold with a larger token."""
     signal = {} if "signal" in stage.driver.cannot else {"signal": True}
     hold = stage.request(None, **signal)
     token = (await hold.granted())["token"]
@@ -616,7 +616,8 @@ async def detached_lock_is_resumed(stage: Stage) -> None:
     expect(not await stage.rival.gets(stage.name), "a detached lock was free")
 
     resumed = stage.resume(ticket, **signal)
-    expect((await resumed.granted())["token"] == token, "the resumed hold has another token")
+    new_token = (await resumed.granted())["token"]
+    expect(int(new_token) > int(token), "the resumed hold has no larger token")
     await resumed.keep(TTLS["short"] + 1)
     require(await resumed.release(), "released", "the release of a resumed hold")
     await stage.rival.acquire(stage.name, "the release of a resumed hold did not free the lock")

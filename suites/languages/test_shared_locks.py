@@ -234,7 +234,7 @@ def test_a_lock_detached_in_each_language_is_resumed_and_released_in_every_other
                 assert [each.state for each in locks.inspect(name).holders] == ["detached"], name
 
                 resumed = Hold(workers[target], {"ticket": ticket})
-                assert (await resumed.granted())["token"] == token, name
+                assert int((await resumed.granted())["token"]) > int(token), name
                 require(await resumed.release(), "released", name)
 
                 assert not locks.inspect(name).holders, name

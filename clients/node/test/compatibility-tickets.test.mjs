@@ -23,10 +23,11 @@ test("a detached lock is resumed, with and without a callback", async () => {
 
   const { signal } = new AbortController();
   const second = await locks.resume(ticket, { signal });
-  assert.deepEqual([second.name, second.token], ["detached", first.token]);
+  assert.equal(second.name, "detached");
+  assert.ok(second.token > first.token);
 
   const next = await locks.resume(await second.detach(HOUR), (held) => held.detach(HOUR));
-  assert.equal(await locks.resume(next, { signal }, (held) => held.token), first.token);
+  assert.ok((await locks.resume(next, { signal }, (held) => held.token)) > second.token);
   assert.deepEqual((await locks.inspect("detached")).holders, []);
 });
 

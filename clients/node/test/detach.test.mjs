@@ -20,21 +20,23 @@ test("a lock outlives the process that detached it, and another one releases it"
   const [ticket, token] = output.split(" ");
   assert.equal(await rival.tryAcquire("job"), null);
 
-  const seen = await locks.resume(` "${ticket}"\r\n`, (lock) => [lock.name, String(lock.token)]);
+  const resumed = await locks.resume(` "${ticket}"\r\n`, ({ name, token }) => ({ name, token }));
 
-  assert.deepEqual(seen, ["job", token]);
+  assert.equal(resumed.name, "job");
+  assert.ok(resumed.token > BigInt(token));
   await rival.using("job", { timeout: 0 }, async (later) => {
     await assert.rejects(locks.resume(ticket), { name: "LostError", reason: "store" });
     await later.refresh();
   });
 });
 
-test("a set of locks is resumed with its names and tokens", async () => {
+test("a set of locks is resumed with its names and larger tokens", async () => {
   const first = await locks.acquire(["s1", "s2"]);
 
   const second = await rival.resume(await first.detach(60_000));
 
-  assert.deepEqual([second.name, second.tokens], [first.name, first.tokens]);
+  assert.equal(second.name, first.name);
+  for (const name of ["s1", "s2"]) assert.ok(second.tokens[name] > first.tokens[name]);
   await first.release();
   assert.equal(await locks.tryAcquire("s2"), null);
   await second.release();

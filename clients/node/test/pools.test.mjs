@@ -150,8 +150,8 @@ test("a ticket resumes several members", async () => {
   const ticket = await held.detach(3_600_000);
 
   assert.equal(await locks.pool("ticket", ["a", "b"]).tryAcquire(), null);
-  const resumed = await locks.resume(ticket, ({ name, tokens }) => [name, tokens]);
-  assert.deepEqual(resumed, [held.name, held.tokens]);
+  const resumed = await locks.resume(ticket, ({ name, tokens }) => [name, Object.keys(tokens)]);
+  assert.deepEqual(resumed, [held.name, Object.keys(held.tokens)]);
   assert.notEqual(await pool.tryAcquire(), null);
 });
 

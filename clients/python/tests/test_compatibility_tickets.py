@@ -32,7 +32,8 @@ def test_a_detached_lock_is_resumed(locks: Locks, name: str) -> None:
     assert not locks.lock(name).acquire(blocking=False)
 
     with locks.resume(ticket=ticket) as second:
-        assert (second.name, second.token) == (name, first.token)
+        assert second.name == name
+        assert second.token > first.token
         ticket = second.detach(3600)
 
     with locks.resume(ticket.encode()) as third:
@@ -55,7 +56,7 @@ def test_a_task_detaches_resumes_and_works_in_a_thread(locks: Locks, name: str) 
             ticket = await first.detach(ttl=HOUR_DELTA)
 
         async with locks.resume(ticket) as second:
-            assert second.token == first.token
+            assert second.token > first.token
             assert await second.to_thread(int, "ff", base=16) == 255
 
     asyncio.run(main())
@@ -71,6 +72,6 @@ def test_a_ticket_has_one_worker_and_outlasts_a_failure(locks: Locks, name: str)
         raise OSError
 
     with locks.resume(ticket, timeout=60, keep_on_failure=True) as retry:
-        assert retry.token == first.token
+        assert retry.token > first.token
     with pytest.raises(Lost), locks.resume(ticket, timeout=None):
         pass

@@ -106,7 +106,7 @@ def test_an_exclusive_holder_fences_without_a_warning(
 ) -> None:
     with KINDS[kind](locks, name) as held, locks.resume(held.detach(600)) as resumed:
         assert held.fences()[name] == held.fence()
-        assert resumed.fences() == held.fences()
+        assert resumed.fences()[name] == resumed.fence()
 
     assert "cannot fence" not in caplog.text
 
@@ -126,7 +126,7 @@ def test_a_shared_holder_cannot_fence(
 
         with locks.resume(held.detach(600)) as resumed:
             for each in (held, resumed):
-                assert each.fence().token == held.token
+                assert each.fence().token == each.token
                 with pytest.raises(InvalidRequest, match="cannot fence"):
                     each.fences()
 

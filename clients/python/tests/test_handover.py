@@ -33,8 +33,8 @@ def test_a_detached_lock_outlives_its_block_and_is_resumed(
     with locks.resume(ticket.encode()) as resumed:
         resumed.check(min_left=10)
 
-    assert (resumed.name, resumed.tokens) == (held.name, held.tokens)
-    assert resumed.fence() == held.fence()
+    assert (resumed.name, resumed.tokens.keys()) == (held.name, held.tokens.keys())
+    assert all(resumed.tokens[each] > token for each, token in held.tokens.items())
     assert states(locks, name) == []
     with (
         pytest.raises(Lost, match="expired, was released or revoked") as lost,

@@ -8,6 +8,7 @@ import sys
 from unittest.mock import AsyncMock, create_autospec
 
 import pytest
+import redis
 
 from conftest import LIMIT, SHORT_TTL, eventually
 from leasehold_lock import AsyncHeld, Locks, Lost
@@ -55,6 +56,23 @@ def test_a_check_in_a_thread_is_still_a_coroutine(locks: Locks, name: str) -> No
     assert isinstance(create_autospec(AsyncHeld, instance=True).check, AsyncMock)
 
 
+def test_a_fence_rejects_the_attempt_before_a_retry(locks: Locks, url: str, name: str) -> None:
+    with locks.lock(name) as held:
+        ticket = held.detach(3600)
+
+    with redis.Redis.from_url(url) as client:
+        with locks.resume(ticket) as attempt:
+            late_write = attempt.fence().redis(name, "stale")
+            attempt.detach(3600)
+
+        with locks.resume(ticket) as retry:
+            client.eval(*retry.fence().redis(name, "retried"))
+            with pytest.raises(redis.ResponseError, match="STALE"):
+                client.eval(*late_write)
+
+        assert client.get(name) == b"retried"
+
+
 def test_a_cancelled_job_keeps_its_ticket_for_the_retry(locks: Locks, name: str) -> None:
     async def main() -> None:
         async with locks.lock(name) as held:
@@ -66,7 +84,7 @@ def test_a_cancelled_job_keeps_its_ticket_for_the_retry(locks: Locks, name: str)
                 await asyncio.sleep(LIMIT)
 
         async with locks.resume(ticket, timeout=None, keep_on_failure=True) as retry:
-            assert retry.token == held.token
+            assert retry.token > held.token
 
     asyncio.run(main())
 

@@ -193,7 +193,7 @@ def test_a_ticket_resumes_several_members(locks: Locks, name: str) -> None:
 
         assert await pool.locked_async()
         async with locks.resume(ticket) as resumed:
-            assert (resumed.name, resumed.fences()) == (held.name, held.fences())
+            assert (resumed.name, resumed.fences().keys()) == (held.name, held.fences().keys())
         assert not await pool.locked_async()
 
     asyncio.run(main())

@@ -11,7 +11,7 @@
 use crate::call::{Call, LockCall, ceil_millis};
 use crate::keys::{Keys, Space, slot};
 use crate::reply::{Malformed, Reply, malformed};
-use crate::scripts::{QUORUM_JOIN, QUORUM_RELEASE, QUORUM_RENEW, QUORUM_VOTE};
+use crate::scripts::{QUORUM_JOIN, QUORUM_RELEASE, QUORUM_RENEW, QUORUM_RESERVE, QUORUM_VOTE};
 use leasehold_core::quorum::Vote;
 use leasehold_core::{Blocker, ClaimId, ClaimOptions, LeaseTerms, ReleaseMode, ResourceName};
 use std::fmt;
@@ -114,6 +114,15 @@ pub fn vote(keys: &QuorumKeys, request: VoteRequest, membership: &Membership) ->
             keys.membership.clone(),
         ],
         args,
+    }
+}
+
+/// Asks a node to reject all later ballots up to `token`. Its reply is a [`VoteReply`].
+pub fn reserve(keys: &QuorumKeys, token: u64, membership: &Membership) -> Call {
+    Call {
+        script: &QUORUM_RESERVE,
+        keys: vec![keys.ballots.clone(), keys.membership.clone()],
+        args: vec![token.to_string(), keys.slot(), membership.to_string()],
     }
 }
 

@@ -144,14 +144,16 @@ pub(crate) static RECORD_SWAP: Script =
 pub(crate) static QUORUM_VOTE: Script = script!("quorum_vote", after "value");
 pub(crate) static QUORUM_RELEASE: Script = script!("quorum_release", after "value");
 pub(crate) static QUORUM_RENEW: Script = script!("quorum_renew", after "value");
+pub(crate) static QUORUM_RESERVE: Script = script!("quorum_reserve");
 pub(crate) static QUORUM_JOIN: Script = script!("quorum_join");
 pub(crate) static PROBE_SHARD: Script = script!("probe_shard");
 pub(crate) static PROBE_PUBLISH: Script = script!("probe_publish");
 
-/// Returns the scripts that each connection loads. The others are needed only in a recovery.
+/// Returns the scripts that each connection loads. The others are needed only in a recovery, or to
+/// resume a ticket on Redlock.
 pub fn preloaded_scripts() -> impl Iterator<Item = &'static Script> {
-    let others = [RESTORE.name, RECOVERY_EXTEND.name, RECOVERY_CLOSE.name];
-    scripts().filter(move |script| !others.contains(&script.name))
+    let others = [&RESTORE, &RECOVERY_EXTEND, &RECOVERY_CLOSE, &QUORUM_RESERVE];
+    scripts().filter(move |script| others.iter().all(|other| other.name != script.name))
 }
 
 /// Returns all scripts.
@@ -180,6 +182,7 @@ pub fn scripts() -> impl Iterator<Item = &'static Script> {
         &RECOVERY_EXTEND,
         &RECOVERY_CLOSE,
         &RESTORE,
+        &QUORUM_RESERVE,
     ]
     .into_iter()
 }

@@ -1,6 +1,6 @@
 //! Locks that move between agents: `detach`, `resume` and `free`.
 
-use crate::support::agent::Agent;
+use crate::support::agent::{Agent, token_of};
 use crate::support::{TestDir, wait_for};
 use leasehold_testkit::redis::RedisServer;
 use serde_json::{Value, json};
@@ -37,7 +37,14 @@ fn check_resume_of_all_kinds(dir: &TestDir, url: &str) {
 
         let resumed = second.resume(&ticket);
 
-        for field in ["token", "claim", "tokens", "claims"] {
+        assert!(token_of(&resumed) > token_of(&grant), "{resumed}");
+        for (name, token) in grant["tokens"].as_object().into_iter().flatten() {
+            let [old, new] = [token, &resumed["tokens"][name]]
+                .map(|token| token.as_str().unwrap().parse::<u64>().unwrap());
+            assert!(new > old, "{resumed}");
+        }
+        assert_eq!(second.holders("a")[0]["token"], holder["token"]);
+        for field in ["claim", "claims"] {
             assert_eq!(resumed[field], grant[field], "{request}: {resumed}");
         }
         for field in ["names", "permits", "shared"] {
@@ -64,7 +71,7 @@ fn check_resume_of_all_kinds(dir: &TestDir, url: &str) {
 }
 
 #[test]
-fn every_lock_kind_is_resumed_with_its_token() {
+fn every_lock_kind_is_resumed_with_a_larger_token() {
     let dir = TestDir::new();
     check_resume_of_all_kinds(&dir, &dir.url());
 }
@@ -166,7 +173,7 @@ fn ticket_from_local_queue_never_affects_next_holder() {
     let ticket = first.detach(&grant, HOUR_MS);
     let resumed = second.resume(&ticket);
     assert!(
-        resumed["token"] == grant["token"] && second.release(&resumed),
+        token_of(&resumed) > token_of(&grant) && second.release(&resumed),
         "{resumed}"
     );
     let later = first.response(last);
@@ -201,7 +208,7 @@ fn ticket_of_another_store_is_reported_lost_with_hint() {
         response["error"] == "lost" && message(&response).contains("another store"),
         "{response}"
     );
-    assert_eq!(agent.resume(&ticket)["token"], grant["token"]);
+    assert_eq!(agent.resume(&ticket)["claim"], grant["claim"]);
 }
 
 #[test]
@@ -256,7 +263,7 @@ fn detach_cancels_resume_and_keeps_ticket_valid() {
     for await_response in [false, true] {
         let resume = second.send("resume", json!({"ticket": ticket}));
         if await_response {
-            assert_eq!(second.response(resume)["token"], grant["token"]);
+            assert_eq!(second.response(resume)["claim"], grant["claim"]);
         }
         second.request("detach", json!({"hold": resume, "ttl_ms": 400}));
 
@@ -266,7 +273,7 @@ fn detach_cancels_resume_and_keeps_ticket_valid() {
         );
         assert!(first.holders("a")[0]["lease_left_ms"].as_u64().unwrap() > HOUR_MS / 2);
     }
-    assert_eq!(first.resume(&ticket)["token"], grant["token"]);
+    assert_eq!(first.resume(&ticket)["claim"], grant["claim"]);
 }
 
 #[cfg(feature = "_servers")]

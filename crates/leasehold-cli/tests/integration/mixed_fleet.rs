@@ -260,7 +260,7 @@ fn ticket_has_one_worker_across_versions() {
 
         first.release(&attempt);
         let retry = second.resume_job(&ticket);
-        assert_eq!(retry["token"], reservation["token"]);
+        assert_eq!(retry["claim"], reservation["claim"]);
         assert!(second.finish_job(&retry) && first.is_free("job"));
     }
 }

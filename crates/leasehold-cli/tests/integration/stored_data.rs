@@ -1,6 +1,6 @@
 //! This build opens the data that earlier builds have stored (`tests/stored_data/README.md`).
 
-use crate::support::agent::Agent;
+use crate::support::agent::{Agent, token_of};
 use crate::support::metrics::ServeProcess;
 use crate::support::server::Server;
 use crate::support::{TestDir, code, err, wait_for};
@@ -314,7 +314,7 @@ fn tickets_resume_their_locks() {
         assert_contains(&grant, &options);
         let lock = store.stored_lock(options["name"].as_str().unwrap());
         assert_eq!(grant["claim"], lock["holders"][0]["claim"]);
-        assert_eq!(grant["token"], lock["holders"][0]["token"].to_string());
+        assert!(token_of(&grant) > lock["holders"][0]["token"].as_u64().unwrap());
         assert!(agent.release(&grant));
     }
 }

@@ -1,6 +1,6 @@
 //! The CLI behaves the same on every store: only the URL changes.
 
-use crate::support::agent::Agent;
+use crate::support::agent::{Agent, token_of};
 use crate::support::metrics::ServeProcess;
 use crate::support::server::Server;
 use crate::support::verify::start_cluster;
@@ -132,9 +132,11 @@ fn check_commands(url: &str, location: &str) {
     assert!(text.lines().next().unwrap().ends_with(shown), "{text}");
     check_detach_and_resume(&dir, url);
     check_one_worker_per_ticket(&dir, url);
+    check_resume_beside_co_holder(&dir, url);
 }
 
-/// Delivers a job twice, and retries it after an exception and after its worker's death.
+/// Delivers a job twice, and retries it after an exception and after its worker's death. Each
+/// attempt has a larger token, and so does the next holder.
 fn check_one_worker_per_ticket(dir: &TestDir, url: &str) {
     let [mut first, mut second] = [(); 2].map(|()| Agent::start(dir, url));
     let grant = first.acquire(json!({"name": "job"}));
@@ -151,17 +153,35 @@ fn check_one_worker_per_ticket(dir: &TestDir, url: &str) {
     assert!(first.release(&failing));
 
     let mut dying = second.connect(json!({}));
-    assert_eq!(dying.resume_job(&ticket)["token"], grant["token"]);
+    let killed = dying.resume_job(&ticket);
     drop(dying);
 
     let last = first.resume_job(&ticket);
     let duplicate = second.send("resume", json!({"ticket": ticket, "wait_ms": 60_000}));
-    assert!(
-        last["token"] == grant["token"] && first.finish_job(&last),
-        "{last}"
-    );
+    assert!(first.finish_job(&last), "{last}");
     assert_eq!(second.response(duplicate)["error"], "lost");
     assert!(second.is_free("job"));
+
+    let next = second.acquire(json!({"name": "job", "wait_ms": 20_000}));
+    assert!(second.release(&next));
+    let tokens = [&grant, &failing, &killed, &last, &next].map(token_of);
+    assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
+}
+
+/// A resumed permit gets its token as a new grant would, and the other holder keeps its permit.
+fn check_resume_beside_co_holder(dir: &TestDir, url: &str) {
+    let [mut first, mut second] = [(); 2].map(|()| Agent::start(dir, url));
+    let permit = json!({"name": "job", "permits": [1, 3], "wait_ms": 20_000});
+    let grant = first.acquire(permit.clone());
+    let ticket = first.detach(&grant, 50_000);
+    let earlier = first.acquire(permit.clone());
+
+    let resumed = second.resume(&ticket);
+    let later = first.acquire(permit);
+
+    let tokens = [&grant, &earlier, &resumed, &later].map(token_of);
+    assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
+    assert!(first.release(&earlier) && second.release(&resumed) && first.release(&later));
 }
 
 /// Passes a lock between two agents, and frees the locks of one after it is killed.
@@ -171,7 +191,7 @@ fn check_detach_and_resume(dir: &TestDir, url: &str) {
     let ticket = first.detach(&grant, 50_000);
 
     let resumed = second.resume(&ticket);
-    assert_eq!(resumed["token"], grant["token"], "{resumed}");
+    assert_eq!(resumed["claim"], grant["claim"], "{resumed}");
     let ticket = second.detach(&resumed, 50_000);
     let resumed = first.resume(&ticket);
     assert!(first.release(&resumed) && second.is_free("job"));

@@ -4,8 +4,8 @@ use crate::support::{Connection, Server};
 use leasehold_core::quorum::Vote;
 use leasehold_core::{ClaimId, LeaseTerms, ReleaseMode, ResourceName};
 use leasehold_wire::quorum::{
-    MemberState, Membership, QuorumKeys, VoteReply, VoteRequest, join, quorum_release,
-    quorum_renew, vote,
+    MemberState, Membership, QuorumKeys, VoteReply, VoteRequest, ballots_key, join, quorum_release,
+    quorum_renew, reserve, vote,
 };
 use leasehold_wire::{Reply, Space};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -59,6 +59,11 @@ impl Node {
                 .call(&vote(&self.keys, request, &self.membership)),
         )
         .unwrap()
+    }
+
+    fn reserve(&mut self, token: u64) -> VoteReply {
+        let call = reserve(&self.keys, token, &self.membership);
+        VoteReply::read(&self.connection.call(&call)).unwrap()
     }
 
     fn release(&mut self, claim: u64, ballot: u64) -> Reply {
@@ -115,6 +120,29 @@ fn node_votes_for_one_claim_and_each_ballot_once() {
         (node.renew(1), node.renew(2)),
         (Reply::Int(0), Reply::Int(1))
     );
+}
+
+#[test]
+fn reserved_token_lies_between_ballots_and_is_no_vote() {
+    let mut node = Node::new();
+    let ballots = ballots_key(&Space::new("p:").unwrap());
+    let largest = |node: &mut Node| node.connection.text(&["HGET", &ballots, "largest"]);
+
+    assert_eq!(node.reserve(5), YES);
+    assert_eq!(largest(&mut node), "5");
+    assert_eq!(node.vote(1, 5), VoteReply::TooLow(5));
+    assert_eq!(node.vote(1, 10), YES);
+    assert_eq!(node.reserve(10), VoteReply::TooLow(10));
+    assert_eq!(node.reserve(11), YES);
+    assert_eq!(largest(&mut node), "11");
+    assert_eq!(node.release(1, 10), Reply::Int(1));
+
+    node.connection.send(&["HSET", &ballots, "largest", "99"]);
+    assert_eq!(node.reserve(12), YES);
+    assert_eq!(largest(&mut node), "99");
+
+    node.membership.run = "other".into();
+    assert_eq!(node.reserve(13), VoteReply::NoMember);
 }
 
 #[test]

@@ -27,6 +27,21 @@ pub struct DetachedHold {
     claim: ClaimId,
 }
 
+/// What follows a renewal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Renewal {
+    /// No guard goes on renewing the hold.
+    Unattended,
+    /// A guard with the token of the grant.
+    SameToken,
+    /// A guard with a token that the renewal reserves.
+    NewToken,
+}
+
+/// A renewal on Redis gets no token from a counter that its client has yet to raise, as with the
+/// first use of a Cluster's slot. It raises the counter for the next one.
+const MAX_TOKEN_ATTEMPTS: usize = 3;
+
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -57,10 +72,8 @@ impl DetachedHold {
     /// # Cancel safety
     /// The store may still execute the renewal.
     pub async fn renew(&self, ttl: Duration) -> Result<Option<Instant>, Error> {
-        let is_unattended = true;
-        let renewed = self
-            .send_renewal(&HoldPolicy::with_ttl(ttl), is_unattended)
-            .await?;
+        let policy = HoldPolicy::with_ttl(ttl);
+        let renewed = self.send_renewal(&policy, Renewal::Unattended).await?;
         Ok(renewed.map(|resumed| resumed.deadline))
     }
 
@@ -78,7 +91,8 @@ impl DetachedHold {
     /// # Cancel safety
     /// The store may still execute the renewal.
     pub async fn resume(&self, ttl: Duration) -> Result<Option<Guard>, Error> {
-        let Some(resumed) = self.renew_once(&HoldPolicy::with_ttl(ttl)).await? else {
+        let policy = HoldPolicy::with_ttl(ttl);
+        let Some(resumed) = self.send_renewal(&policy, Renewal::SameToken).await? else {
             return Ok(None);
         };
 
@@ -119,21 +133,31 @@ impl DetachedHold {
         Ok(hold.map(Guard::from_hold))
     }
 
-    /// Reads the claim and renews it, which takes up to 2 s each. Returns `None` if the claim does
-    /// not hold the lock.
-    pub(crate) async fn renew_once(
+    /// Renews the hold, and gives it a new token, which is larger than `previous` and than all that
+    /// the lock has had. Returns `None` if the claim does not hold the lock.
+    pub(crate) async fn renew_with_new_token(
         &self,
         policy: &HoldPolicy,
+        previous: Token,
     ) -> Result<Option<ResumedHold>, Error> {
-        let is_unattended = false;
-        self.send_renewal(policy, is_unattended).await
+        for _ in 0..MAX_TOKEN_ATTEMPTS {
+            // During a recovery, a store reserves no token, or one from a counter that is kept low.
+            match self.send_renewal(policy, Renewal::NewToken).await? {
+                Some(resumed) if resumed.token <= previous => {}
+                renewed => return Ok(renewed),
+            }
+        }
+
+        let message = "the store has no new fencing token for the ticket, as after a loss of data";
+        Err(Error::unavailable(message).with_resource(&self.resource))
     }
 
-    /// `is_unattended` is true if no guard will go on renewing the hold.
+    /// Reads the claim and renews it, which takes up to 2 s each. Returns `None` if the claim does
+    /// not hold the lock.
     async fn send_renewal(
         &self,
         policy: &HoldPolicy,
-        is_unattended: bool,
+        purpose: Renewal,
     ) -> Result<Option<ResumedHold>, Error> {
         let driver = self.session.driver();
         self.session.check_writable()?;
@@ -149,7 +173,7 @@ impl DetachedHold {
         let sent_at = driver.runtime().now();
         let renewal = Operation::Renew {
             detached,
-            tokens: 0,
+            tokens: u32::from(purpose == Renewal::NewToken),
         };
         let request = Request::new(
             self.resource.clone(),
@@ -163,27 +187,29 @@ impl DetachedHold {
                 want: permits,
                 confirmation: driver.confirmation(&self.resource, policy),
                 // A caller that renews in a loop needs most of the TTL for the next round.
-                detach_by: (detached && is_unattended)
+                detach_by: (detached && purpose == Renewal::Unattended)
                     .then(|| sent_at + policy.heartbeat_interval()),
                 ..request
             })
             .await?;
+        let RenewReply::Renewed(renewed) = reply else {
+            return Ok(None);
+        };
 
-        Ok(
-            matches!(reply, RenewReply::Renewed(_)).then(|| ResumedHold {
-                claim: self.claim,
-                // If the store does not know the token, use the lowest one: see `resume`.
-                token: holder
-                    .token
-                    .or(Token::new(0, 1))
-                    .expect("1 is a valid token"),
-                deadline: driver.timing().deadline(sent_at, policy.ttl),
-                is_detached: detached,
-                permits: capacity.and_then(|capacity| {
-                    PermitRequest::new(holder.permits.unwrap_or(capacity), capacity)
-                }),
+        let token = match purpose {
+            Renewal::NewToken => renewed.block.map(|block| block.first),
+            Renewal::Unattended | Renewal::SameToken => holder.token,
+        };
+        Ok(Some(ResumedHold {
+            claim: self.claim,
+            // If the store has no token, use the lowest one: see `resume`.
+            token: token.or(Token::new(0, 1)).expect("1 is a valid token"),
+            deadline: driver.timing().deadline(sent_at, policy.ttl),
+            is_detached: detached,
+            permits: capacity.and_then(|capacity| {
+                PermitRequest::new(holder.permits.unwrap_or(capacity), capacity)
             }),
-        )
+        }))
     }
 
     /// Releases the hold. A hold that was not detached is revoked instead: its holder is notified,

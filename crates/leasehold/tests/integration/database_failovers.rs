@@ -3,6 +3,7 @@
 
 use crate::support::databases::Database;
 use crate::support::scenarios::{acquire, until};
+use crate::support::tickets;
 use leasehold::internal::FirstPause;
 use leasehold::{Client, ErrorKind, Guard, GuardState, Released, Renewal};
 use leasehold_testkit::mysql::MysqlServer;
@@ -142,6 +143,9 @@ async fn hold_locks([one, other]: &[Client; 2]) -> Vec<Guard> {
     let claim = guard.detach().await.unwrap().claim;
     let hold = other.detached_hold("resumed", claim).unwrap();
     guards.push(hold.resume(TTL).await.unwrap().unwrap());
+
+    let ticket = tickets::detach(mutex("ticket").acquire().await.unwrap()).await;
+    guards.push(tickets::resume(other.mutex("ticket").unwrap().ttl(TTL), ticket).await);
     guards
 }
 
@@ -154,7 +158,7 @@ async fn assert_holders_keep_their_locks(pair: Pair, death: Death) {
     let (rival, has_waited) = connect_and_watch(&pair.url).await;
 
     assert!(has_waited);
-    for name in ["mutex", "fixed", "resumed"] {
+    for name in ["mutex", "fixed", "resumed", "ticket"] {
         let attempt = rival.mutex(name).unwrap().try_acquire().await;
         assert!(attempt.unwrap().is_none(), "{name} has a second holder");
     }
@@ -167,7 +171,7 @@ async fn assert_holders_keep_their_locks(pair: Pair, death: Death) {
         assert_eq!(guard.state(), GuardState::Held);
         assert_eq!(guard.release().await.unwrap(), Released::Released);
     }
-    for name in ["mutex", "fixed", "resumed", "permits"] {
+    for name in ["mutex", "fixed", "resumed", "ticket", "permits"] {
         drop(acquire(&rival, name).await);
     }
 }
@@ -175,6 +179,22 @@ async fn assert_holders_keep_their_locks(pair: Pair, death: Death) {
 #[tokio::test]
 async fn postgres_holders_keep_their_locks() {
     assert_holders_keep_their_locks(Pair::postgres(), Death::Reset).await;
+}
+
+#[tokio::test]
+#[ignore = "run by `cargo xtask test --long`"]
+async fn retry_of_a_ticket_waits_for_a_token_after_a_failover() {
+    let pair = Pair::postgres();
+    let [first, second] = [connect(&pair.url).await, connect(&pair.url).await];
+    let job = |client: &Client| client.mutex("job").unwrap().ttl(TTL);
+    let ticket = tickets::detach(job(&first).acquire().await.unwrap()).await;
+    pair.fall_behind().await;
+    let attempt = tickets::resume(job(&first), ticket).await;
+
+    pair.fail_over(Death::Reset);
+    let retry = tickets::resume(job(&second), ticket).await;
+
+    assert!(ticket.token < attempt.token() && attempt.token() < retry.token());
 }
 
 #[tokio::test]

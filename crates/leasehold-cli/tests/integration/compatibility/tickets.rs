@@ -2,7 +2,7 @@
 
 use crate::compatibility::HOUR_MS;
 use crate::support::TestDir;
-use crate::support::agent::Agent;
+use crate::support::agent::{Agent, token_of};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
@@ -19,13 +19,13 @@ fn ticket_has_format_1_and_is_resumed_by_another_agent() {
         panic!("{ticket}");
     };
     let body: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(body).unwrap()).unwrap();
-    let token: u64 = grant["token"].as_str().unwrap().parse().unwrap();
+    let token = token_of(&grant);
     assert_eq!(body[0], json!([["a", grant["claim"], token]]));
     assert_eq!(body[1]["t"], HOUR_MS);
     assert_eq!(checksum.len(), 8);
 
     let resumed = worker.resume(&ticket);
-    assert_eq!(resumed["token"], grant["token"]);
+    assert!(token_of(&resumed) > token);
     assert_eq!(resumed["name"], "a");
     assert_eq!(resumed["ttl_ms"], HOUR_MS);
     assert!(worker.release(&resumed) && worker.is_free("a"));
@@ -60,7 +60,7 @@ fn ticket_is_kept_until_its_job_is_done() {
 
     let retried = agent.request("resume", resume);
     agent.request("release", json!({"hold": retried["id"], "done": true}));
-    assert_eq!(retried["token"], failed["token"]);
+    assert!(token_of(&retried) > token_of(&failed));
     assert!(agent.is_free("job"));
 }
 

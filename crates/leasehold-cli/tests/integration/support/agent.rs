@@ -200,3 +200,9 @@ impl Connection {
         self.holders(name).is_empty()
     }
 }
+
+/// Returns the token of a grant.
+pub fn token_of(grant: &Value) -> u64 {
+    let token = grant["token"].as_str().unwrap_or_else(|| panic!("{grant}"));
+    token.parse().unwrap()
+}

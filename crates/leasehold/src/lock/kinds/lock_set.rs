@@ -9,7 +9,7 @@
 //! probed all locks at once, each could get some, and give them back, at every attempt.
 
 use super::{HoldScope, Lock};
-use crate::driver::{ResumedHold, WaitLimit};
+use crate::driver::WaitLimit;
 use crate::error::{Error, ErrorKind};
 use crate::fence::{Dialect, Fence, FenceError};
 use crate::lock::detached_hold::DetachedHold;
@@ -188,12 +188,13 @@ impl LockSet {
         self.acquire_with(limit).await
     }
 
-    /// Takes over detached holds of these locks, whose claims and tokens `fence_for` returns.
+    /// Takes over detached holds of these locks, whose claims and last tokens `fence_for` returns.
+    /// Each guard gets a new token, so that a fence rejects the guards of earlier calls.
     /// The guards use the locks' options, and leave the holds in the store on drop.
     /// The set lacks the holds that are lost, and is `None` if all are.
     ///
     /// # Errors
-    /// Same as [`DetachedHold::resume`].
+    /// Same as [`DetachedHold::resume`]. A store that can issue no token counts as unavailable.
     ///
     /// # Cancel safety
     /// Dropping the future leaves the holds detached.
@@ -203,12 +204,13 @@ impl LockSet {
         fence_for: impl Fn(&ResourceName) -> Fence,
     ) -> Result<Option<GuardSet>, Error> {
         let renew = async |lock: &Lock| {
-            // Use the caller's token: after a hand-off between tasks, the store does not know it.
             let Fence { token, claim } = fence_for(lock.resource());
             let detached =
                 DetachedHold::new(Arc::clone(lock.session()), lock.resource().clone(), claim);
-            let renewed = detached.renew_once(&lock.spec().policy).await?;
-            Ok::<_, Error>(renewed.map(|resumed| (detached, ResumedHold { token, ..resumed })))
+            let renewed = detached
+                .renew_with_new_token(&lock.spec().policy, token)
+                .await?;
+            Ok::<_, Error>(renewed.map(|resumed| (detached, resumed)))
         };
         let renewed = try_join_all(self.locks.iter().map(renew)).await?;
 

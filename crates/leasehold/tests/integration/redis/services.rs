@@ -3,6 +3,7 @@
 use crate::support::redis::RedisServer;
 use crate::support::redis_client::{self, TIMEOUT};
 use crate::support::scenarios::{acquire, open_error};
+use crate::support::tickets;
 use leasehold::{Client, ErrorKind, HoldPolicy, Lock, Released};
 use leasehold_core::{ClaimReply, LeaseSpan, ReleaseReply, ReqNo};
 use leasehold_testkit::proxy::Proxy;
@@ -294,8 +295,9 @@ async fn every_script_runs_on_lua_5_4() {
             .unwrap()
             .ttl(TIMEOUT)
             .lock_delay(Duration::from_secs(1));
-        let detached = lock.acquire().await.unwrap().detach().await.unwrap();
-        let hold = client.detached_hold("b", detached.claim).unwrap();
+        let ticket = tickets::detach(lock.acquire().await.unwrap()).await;
+        drop(tickets::resume(lock, ticket).await);
+        let hold = client.detached_hold("b", ticket.claim).unwrap();
         assert!(hold.renew(TIMEOUT).await.unwrap().is_some());
         assert_eq!(client.list().await.unwrap().len(), 1);
         assert_eq!(

@@ -32,5 +32,7 @@ pub mod scenarios;
 #[cfg(feature = "sqlite")]
 pub mod sqlite;
 pub mod stopwatch;
+#[cfg(feature = "_servers")]
+pub mod tickets;
 #[cfg(feature = "zookeeper")]
 pub mod zookeeper;

@@ -2,7 +2,7 @@
 //!
 //! A *ticket* names locks that a `detach` has left in the store, the *reservation*. A job queue may
 //! deliver it twice, so the client first takes a mutex for the ticket (see `worker`), and only then
-//! resumes the locks.
+//! resumes the locks. They get new tokens, so that a fence rejects a paused earlier worker.
 
 use super::Session;
 use crate::commands::agent::claims::SessionClaim;
@@ -101,8 +101,9 @@ impl Session {
             .await?;
 
         match worker.mutex() {
-            // The mutex was lost while the locks were resumed. The ticket is still valid, so the
-            // error is not `lost`, which would look like a job that is done.
+            // The mutex was lost while the locks were resumed, so the next worker may have smaller
+            // tokens. The ticket is still valid, so the error is not `lost`, which would look like a
+            // job that is done.
             Some(mutex) if mutex.remaining().is_zero() => {
                 return Err(Error::unavailable("the store responded too late").with_resource(&name));
             }

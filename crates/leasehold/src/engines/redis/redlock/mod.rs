@@ -274,7 +274,7 @@ impl Quorum {
 
         match request.operation {
             Operation::Claim(options) => self.claim(request, options),
-            Operation::Renew { detached, .. } => self.renew(request, detached),
+            Operation::Renew { detached, tokens } => self.renew(request, detached, tokens),
             Operation::Release(mode) => self.release(request, mode),
         }
 

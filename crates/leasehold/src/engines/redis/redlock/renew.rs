@@ -10,7 +10,7 @@ use crate::engine::{Reply, Request};
 use crate::error::Error;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use leasehold_core::{LeaseSpan, RenewReply, Renewed};
+use leasehold_core::{Block, LeaseSpan, RenewReply, Renewed, Token};
 use leasehold_wire::quorum::{QuorumKeys, quorum_renew};
 use leasehold_wire::{Call, Detach, Reply as WireReply, detach};
 use std::pin::Pin;
@@ -59,7 +59,25 @@ impl Quorum {
         replies.collect()
     }
 
-    pub(super) fn renew(self: &Arc<Quorum>, request: Request, detached: bool) {
+    /// Renews a hold. Only a resume gets a spare token, which takes a round of its own: tasks that
+    /// share a claim get theirs more cheaply with a new grant.
+    pub(super) fn renew(self: &Arc<Quorum>, request: Request, detached: bool, tokens: u32) {
+        let is_resume = tokens > 0 && !self.claims().contains_key(&request.claim);
+        if !is_resume {
+            return self.send_renewal(request, detached, None);
+        }
+
+        let quorum = Arc::clone(self);
+        self.runtime.spawn(async move {
+            match quorum.reserve_token(&request).await {
+                Ok(token) => quorum.send_renewal(request, detached, token),
+                Err(error) => quorum.reply(&request, request.refuse(error)),
+            }
+        });
+    }
+
+    /// `reserved` is a token that the reply passes on.
+    fn send_renewal(self: &Arc<Quorum>, request: Request, detached: bool, reserved: Option<Token>) {
         let ballot = self.claims().get_mut(&request.claim).and_then(|open| {
             open.latest = request.number;
             open.ballot
@@ -79,6 +97,10 @@ impl Quorum {
             let mut reply = quorum
                 .tally_renewal(&request, &mut replies, &mut missing)
                 .await;
+            if let Ok(RenewReply::Renewed(renewed)) = &mut reply {
+                renewed.block = reserved.map(|first| Block { first, count: 1 });
+            }
+
             let is_held = matches!(reply, Ok(RenewReply::Renewed(_)));
             if detached && is_held {
                 let life = request.terms.ttl + request.terms.lock_delay;

@@ -11,10 +11,11 @@ use crate::error::Error;
 use crate::runtime::Unpoisoned;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use leasehold_core::ReleaseMode;
 use leasehold_core::quorum::{Round, RoundOutcome, Vote};
+use leasehold_core::{ReleaseMode, Token};
+use leasehold_wire::Call;
 use leasehold_wire::quorum::{
-    QuorumKeys, VoteReply, VoteRequest, quorum_release, quorum_withdraw, vote,
+    Membership, QuorumKeys, VoteReply, VoteRequest, quorum_release, quorum_withdraw, reserve, vote,
 };
 use std::pin::Pin;
 use std::sync::Arc;
@@ -54,6 +55,46 @@ impl Quorum {
             .filter(|open| open.latest == request.number)?;
         let now = self.runtime.now();
 
+        let votes = self.start_round(request, spare, |ballot, membership| {
+            let vote_request = VoteRequest {
+                claim: request.claim,
+                terms: request.terms,
+                ballot,
+                spare,
+            };
+            vote(&keys, vote_request, membership)
+        });
+        open.ballot = Some(votes.ballot);
+        // Until then, `Quorum::claim` lets a retry of this claim skip the waiters' queue: if the
+        // replies get lost, the claim may hold the lock without knowing it.
+        open.may_hold_until = now + request.terms.ttl;
+        Some(votes)
+    }
+
+    /// Returns a token that a majority has accepted, so it lies between the lock's earlier and later
+    /// ballots. It belongs to a hold only if that is renewed afterwards.
+    pub(super) async fn reserve_token(&self, request: &Request) -> Result<Option<Token>, Error> {
+        let keys = QuorumKeys::new(&self.space, &request.resource);
+        loop {
+            let call = |token, membership: &Membership| reserve(&keys, token, membership);
+            let mut round = self.start_round(request, 0, call);
+
+            match round.outcome(self, request).await {
+                Ok(RoundOutcome::Granted) => return Ok(Token::new(0, round.ballot)),
+                // The replies have raised this client's next ballot.
+                Ok(RoundOutcome::TooLow) if self.runtime.now() < request.deadline => {}
+                _ => return Err(round.error(self)),
+            }
+        }
+    }
+
+    /// Draws a ballot, and sends each server that votes its `call` for it.
+    fn start_round(
+        &self,
+        request: &Request,
+        spare: u32,
+        call: impl Fn(u64, &Membership) -> Call,
+    ) -> VoteRound {
         // A server that lost its data has forgotten the ballots that it accepted. So its
         // *membership record*, which says whether it votes, has a floor that new ballots must
         // exceed. `membership::update_members` passes the floor to `self.ballots` before `voter`
@@ -63,11 +104,7 @@ impl Quorum {
             .iter()
             .map(|member| member.voter(request.awaited))
             .collect();
-        let ballot = self.ballots.locked().draw(now, 1 + spare);
-        open.ballot = Some(ballot);
-        // Until then, `Quorum::claim` lets a retry of this claim skip the waiters' queue: if the
-        // replies get lost, the claim may hold the lock without knowing it.
-        open.may_hold_until = now + request.terms.ttl;
+        let ballot = self.ballots.locked().draw(self.runtime.now(), 1 + spare);
 
         let replies = self
             .members
@@ -77,14 +114,7 @@ impl Quorum {
             .map(|(i, (member, voter))| {
                 let member = Arc::clone(member);
                 let sent = voter.map(|(conn, membership)| {
-                    let vote_request = VoteRequest {
-                        claim: request.claim,
-                        terms: request.terms,
-                        ballot,
-                        spare,
-                    };
-                    let call = vote(&keys, vote_request, &membership);
-                    eval_on(&member, &conn, call, request.deadline)
+                    eval_on(&member, &conn, call(ballot, &membership), request.deadline)
                 });
 
                 let result = async move {
@@ -94,16 +124,14 @@ impl Quorum {
                 Box::pin(async move { (i, result.await) }) as PendingVote
             });
 
-        let round = Round::new(request.claim, self.members.len());
-        let replies = replies.collect();
-        Some(VoteRound {
+        VoteRound {
             ballot,
             spare,
-            round,
-            replies,
+            round: Round::new(request.claim, self.members.len()),
+            replies: replies.collect(),
             errors: Vec::new(),
             opposed: Vec::new(),
-        })
+        }
     }
 
     /// Requests one server's vote for a claim that a majority of the others has just renewed.

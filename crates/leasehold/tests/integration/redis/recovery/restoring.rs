@@ -4,6 +4,7 @@ use super::{LONG_TTL, acquire, assert_released, connect, flush, is_busy, job, re
 use crate::support::cluster::RedisCluster;
 use crate::support::redis::{RedisServer, call_counts, count};
 use crate::support::redis_client::{TIMEOUT, eventually};
+use crate::support::tickets;
 use futures_util::future::join_all;
 use leasehold::{Client, Guard, LossReason};
 use leasehold_testkit::proxy::Proxy;
@@ -381,4 +382,25 @@ async fn resumed_hold_is_restored_and_stays_detached() {
     }
     assert!(!is_busy(job(&rival)).await);
     assert!(!is_busy(permit(&rival)).await);
+}
+
+#[tokio::test]
+async fn ticket_gets_a_larger_token_after_the_counter_is_lost() {
+    let server = RedisServer::start();
+    let client = connect(&server.plain_url()).await;
+    let permit = client.semaphore("pair", 2).unwrap().ttl(LONG_TTL);
+
+    for lock in [job(&client), permit] {
+        let ticket = tickets::detach(acquire(lock.clone()).await).await;
+        let first_token = tickets::resume(lock.clone(), ticket).await.token();
+
+        server.query::<()>(&["DEL", space().counter()]);
+        let retry = tickets::resume(lock, ticket).await;
+        assert!(ticket.token < first_token && first_token < retry.token());
+
+        flush(&server);
+        let rival = connect(&server.plain_url()).await;
+        assert!(is_busy(rival.mutex(retry.resource().as_str()).unwrap()).await);
+        assert_released(retry).await;
+    }
 }

@@ -27,7 +27,7 @@ class TicketsTest extends Fixture {
       assertThat(worker.tryAcquire("detached")).isEmpty();
       try (Hold second = worker.resume(ticket)) {
         assertThat(second.name()).isEqualTo("detached");
-        assertThat(second.token()).isEqualTo(first.token());
+        assertThat(second.token()).isGreaterThan(first.token());
       }
     }
 

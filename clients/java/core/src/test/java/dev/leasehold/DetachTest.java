@@ -29,7 +29,9 @@ class DetachTest extends Fixture {
     try (Hold resumed = worker.resume(" \"" + ticket + "\"\r\n")) {
       resumed.check();
       assertThat(resumed.name()).isEqualTo(name);
-      assertThat(resumed.tokens()).isEqualTo(first.tokens());
+      assertThat(resumed.tokens())
+          .containsOnlyKeys(first.tokens().keySet())
+          .allSatisfy((lock, token) -> assertThat(token).isGreaterThan(first.tokens().get(lock)));
     }
 
     assertThat(worker.tryAcquire(name + "b")).isPresent();

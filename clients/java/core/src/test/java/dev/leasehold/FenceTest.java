@@ -26,7 +26,7 @@ class FenceTest extends Fixture {
       assertThat(hold.fences().get(name).token()).isEqualTo(hold.token());
 
       try (Hold resumed = locks.resume(hold.detach(TICKET_TTL))) {
-        assertThat(resumed.fences()).isEqualTo(hold.fences());
+        assertThat(resumed.fences().get(name).token()).isGreaterThan(hold.token());
       }
     }
   }

@@ -165,7 +165,7 @@ class LockPoolTest extends Fixture {
     assertThat(pool.tryAcquire()).isEmpty();
     try (Hold resumed = client().resume(ticket)) {
       assertThat(resumed.name()).isEqualTo(name + ":0");
-      assertThat(resumed.fences()).isEqualTo(fences);
+      assertThat(resumed.fences()).containsOnlyKeys(fences.keySet());
     }
     assertThat(pool.tryAcquire()).isPresent();
   }
@@ -290,7 +290,7 @@ class LockPoolTest extends Fixture {
     assertThat(pool.tryAcquire()).isEmpty();
     try (Hold resumed = client().resume(ticket)) {
       assertThat(resumed.name()).isEqualTo(hold.name());
-      assertThat(resumed.fences()).hasSize(2).isEqualTo(fences);
+      assertThat(resumed.fences()).hasSize(2).containsOnlyKeys(fences.keySet());
     }
     assertThat(pool.several(2).tryAcquire()).isPresent();
   }
