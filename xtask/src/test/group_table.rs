@@ -323,7 +323,7 @@ fn modules_on_all_stores() -> Vec<Group> {
 
 fn modules_without_a_server() -> Vec<Group> {
     vec![
-        module("agent_orphans").uses(&[UserNamespaces]),
+        module("agent_orphans").uses(&[UserNamespaces, Python]),
         module("broken_engines").in_part("conformance"),
         module("crowds").background().long_only().in_part("crowds"),
         module("default_file").uses(&[UserNamespaces]),

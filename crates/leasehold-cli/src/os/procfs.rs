@@ -1,7 +1,9 @@
 //! Describes other processes from `/proc`. Without it, no process is found.
 
 use leasehold::Instant;
+use std::collections::BTreeSet;
 use std::fs;
+use std::io::ErrorKind;
 use std::time::Duration;
 
 /// The unit of the times in `/proc`, on every architecture that Rust supports.
@@ -9,6 +11,9 @@ const CLOCK_TICK: Duration = Duration::from_millis(10);
 
 /// The kernel's flag for a process that has begun to exit.
 const PF_EXITING: u64 = 4;
+
+/// The process name of an agent that has left its parent.
+pub const DAEMON_AGENT_NAME: &str = "leasehold-agent";
 
 /// A process at the time when it was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +53,11 @@ impl ProcessEntry {
         })
     }
 
+    /// Reads this process.
+    pub fn own() -> Option<ProcessEntry> {
+        ProcessEntry::read(std::process::id().cast_signed())
+    }
+
     /// Reads all processes.
     pub fn all() -> impl Iterator<Item = ProcessEntry> {
         pids().filter_map(ProcessEntry::read)
@@ -62,6 +72,11 @@ impl ProcessEntry {
     /// Returns the end of the clock tick in which it started, on the deadline clock.
     pub fn started_before(&self) -> Instant {
         Instant::from_nanos((self.started_at + 1) * CLOCK_TICK.as_nanos() as u64)
+    }
+
+    /// Sorts processes by their start. Within one tick, the IDs give the order.
+    pub fn start_order(&self) -> (u64, i32) {
+        (self.started_at, self.pid)
     }
 
     /// Reads the file name of its program. Unlike `name`, this is the interpreter for a script.
@@ -95,9 +110,28 @@ pub fn pids() -> impl Iterator<Item = i32> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
+/// Lists the IDs of a process's children, if possible without reading all processes.
+pub fn children(parent: i32) -> BTreeSet<i32> {
+    let threads = fs::read_dir(format!("/proc/{parent}/task"));
+    let mut children = BTreeSet::new();
+
+    for thread in threads.into_iter().flatten().flatten() {
+        match fs::read_to_string(thread.path().join("children")) {
+            Ok(list) => children.extend(list.split_whitespace().flat_map(str::parse::<i32>)),
+            // The kernel lacks CONFIG_PROC_CHILDREN, or the thread has just exited.
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                let all = ProcessEntry::all().filter(|process| process.parent == parent);
+                return all.map(|child| child.pid).collect();
+            }
+            Err(_) => {}
+        }
+    }
+    children
+}
+
 /// An agent sets its process name before it takes a lock, whatever its file is called.
 pub fn is_agent(process_name: &str, subcommand: &str) -> bool {
-    matches!(process_name, "leasehold" | "leasehold-agent") && subcommand == "agent"
+    matches!(process_name, "leasehold" | DAEMON_AGENT_NAME) && subcommand == "agent"
 }
 
 /// Returns where this process's command line begins in its memory.

@@ -10,6 +10,8 @@ const LONG_TTL_MS: u32 = 600_000;
 
 const LEFTOVER: &str = "sleep 300 3>&- 4<&- & echo $! >leftover";
 
+const WAIT_FOR_GO: &str = "until test -e go; do sleep 0.01; done";
+
 const BINARY: &str = env!("CARGO_BIN_EXE_leasehold");
 
 /// Returns a script that runs `before`, acquires the lock `a` with the fields `options`, runs
@@ -53,17 +55,24 @@ fn kill_leftover(dir: &TestDir) {
     send_signal(dir.read("leftover").trim().parse().unwrap(), "KILL");
 }
 
-#[test]
-fn lock_is_kept_until_the_subprocess_exits() {
-    let dir = TestDir::new();
-    let _client = kill_holder(&dir, "", &with_ttl(LONG_TTL_MS), LEFTOVER);
-
-    sleep(Duration::from_secs(1));
-    let was_free = is_free(&dir);
-    kill_leftover(&dir);
+fn assert_kept_until_leftover_exits(dir: &TestDir) {
+    sleep(Duration::from_millis(700));
+    let was_free = is_free(dir);
+    kill_leftover(dir);
 
     assert!(!was_free);
-    wait_until_free(&dir);
+    wait_until_free(dir);
+}
+
+#[test]
+fn lock_is_kept_until_the_subprocess_exits() {
+    // A pool's worker is usually older than the hold.
+    for (before, during) in [("", LEFTOVER), (LEFTOVER, "")] {
+        let dir = TestDir::new();
+        let _client = kill_holder(&dir, before, &with_ttl(LONG_TTL_MS), during);
+
+        assert_kept_until_leftover_exits(&dir);
+    }
 }
 
 #[test]
@@ -77,10 +86,10 @@ fn subprocess_blocks_the_lock_for_one_ttl_at_most() {
 }
 
 #[test]
-fn daemon_and_process_from_before_the_hold_do_not_count() {
+fn daemon_does_not_count() {
     let daemon = format!("setsid {LEFTOVER}");
 
-    for (before, during) in [(LEFTOVER, ""), ("", &*daemon)] {
+    for (before, during) in [(&*daemon, ""), ("", &*daemon)] {
         let dir = TestDir::new();
 
         let _client = kill_holder(&dir, before, &with_ttl(LONG_TTL_MS), during);
@@ -88,6 +97,102 @@ fn daemon_and_process_from_before_the_hold_do_not_count() {
         wait_until_free(&dir);
         kill_leftover(&dir);
     }
+}
+
+#[test]
+fn helper_that_exits_with_the_client_costs_nothing() {
+    let dir = TestDir::new();
+    // This reads until its pipe closes, which the agent has inherited too.
+    let log_filter = "exec 2> >(cat)";
+
+    let script = holder_script(log_filter, &with_ttl(LONG_TTL_MS), "");
+    let command = dir.command("setsid", &["bash", "-c", &script, BINARY]);
+    let _client = dir.start_command("client", command);
+    wait_for_file(&dir.path("up"));
+
+    wait_until_free(&dir);
+}
+
+#[test]
+fn program_that_the_same_script_has_left_running_does_not_count() {
+    let dir = TestDir::new();
+    let holder = holder_script(WAIT_FOR_GO, &with_ttl(LONG_TTL_MS), "");
+    let script = format!(r#"sh -c "$1" "$0" & {LEFTOVER}"#);
+
+    let command = dir.command("setsid", &["sh", "-c", &script, BINARY, &holder]);
+    dir.start_command("script", command).wait();
+    std::fs::write(dir.path("go"), "").unwrap();
+    wait_for_file(&dir.path("up"));
+
+    wait_until_free(&dir);
+    kill_leftover(&dir);
+}
+
+const BECOME_SUBREAPER: &str = "import ctypes, os, sys
+PR_SET_CHILD_SUBREAPER = 36
+assert ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0
+os.execvp(sys.argv[1], sys.argv[1:])";
+
+/// Starts a script in a new session, with a holder's script in `$1`.
+fn supervise(dir: &TestDir, script: &str, holder: &str, is_subreaper: bool) -> Process {
+    let mut command = dir.command("setsid", &[]);
+    if is_subreaper {
+        Tool::Python.require();
+        command.args(["python3", "-c", BECOME_SUBREAPER]);
+    }
+    command.args(["sh", "-c", script, BINARY, holder]);
+
+    let supervisor = dir.start_command("supervisor", command);
+    wait_for_file(&dir.path("up"));
+    supervisor
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs Python")]
+fn subprocess_counts_if_a_subreaper_of_the_session_adopts_it() {
+    let script = r#"sh -c "$1" "$0"; exec sleep 300"#;
+
+    for (before, during) in [("", LEFTOVER), (LEFTOVER, "")] {
+        let dir = TestDir::new();
+        let holder = holder_script(before, &with_ttl(LONG_TTL_MS), during);
+        let _supervisor = supervise(&dir, script, &holder, true);
+
+        assert_kept_until_leftover_exits(&dir);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs Python")]
+fn other_worker_and_replacement_under_a_subreaper_do_not_count() {
+    let dir = TestDir::new();
+    let holder = holder_script(WAIT_FOR_GO, &with_ttl(LONG_TTL_MS), "");
+    let script = format!(
+        r#"sh -c "$1" "$0" & holder=$!
+        {LEFTOVER}; : >go; wait $holder
+        until "$0" run a --wait 1s -- touch replaced; do :; done"#
+    );
+
+    let _supervisor = supervise(&dir, &script, &holder, true);
+
+    wait_for_file(&dir.path("replaced"));
+    kill_leftover(&dir);
+}
+
+#[test]
+fn new_worker_of_an_ordinary_supervisor_does_not_count() {
+    let dir = TestDir::new();
+    let during = format!(": >holding; {WAIT_FOR_GO}");
+    let holder = holder_script("", &with_ttl(LONG_TTL_MS), &during);
+    let script = format!(
+        r#"sh -c "$1" "$0" &
+        until test -e holding; do sleep 0.01; done
+        {LEFTOVER}; : >go; wait"#
+    );
+
+    let _supervisor = supervise(&dir, &script, &holder, false);
+
+    wait_until_free(&dir);
+    kill_leftover(&dir);
 }
 
 #[test]

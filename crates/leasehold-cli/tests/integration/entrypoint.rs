@@ -434,7 +434,9 @@ subprocess.run(["sh", "holder"])'"#;
 fn dead_workers_lock_is_freed_while_the_command_runs() {
     let dir = TestDir::new();
 
-    let mut init = start_dying_holder(&dir, "sh holder; exec sleep 300", "sleep 300 &");
+    // Any other subprocess would delay the release by one TTL.
+    let daemon = "setsid sleep 300 &";
+    let mut init = start_dying_holder(&dir, "sh holder; exec sleep 300", daemon);
 
     wait_for("the release", || is_free(&dir).then_some(()));
     init.signal("TERM");

@@ -32,6 +32,7 @@ mod worker;
 use crate::args::Agent;
 use crate::os::DAEMON_VARIABLE;
 use crate::os::listener::{self, AgentListener};
+use crate::os::procfs::DAEMON_AGENT_NAME;
 use crate::os::service::{self, StandardStreams};
 use crate::output::exit::{self, Code};
 use crate::output::fault::{Fault, os_fault};
@@ -86,7 +87,7 @@ pub fn agent(args: Agent) -> Result<Code, Fault> {
 fn name_process() {
     let is_daemon = std::env::var_os(DAEMON_VARIABLE).is_some();
     let name = if is_daemon {
-        "leasehold-agent"
+        DAEMON_AGENT_NAME
     } else {
         "leasehold"
     };

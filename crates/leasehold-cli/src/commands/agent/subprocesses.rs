@@ -83,7 +83,7 @@ impl Subprocesses {
             .filter_map(ProcessEntry::read)
             .collect();
         // A process inherits its parent's verdict, so parents come first.
-        new_processes.sort_by_key(start_order);
+        new_processes.sort_by_key(ProcessEntry::start_order);
 
         for process in new_processes {
             let is_later_stage = self.reads_pipeline(&process);
@@ -133,27 +133,13 @@ impl Subprocesses {
         }
     }
 
-    /// The `filter` of `app 2>&1 | filter` runs until its input ends, and this agent may have
-    /// inherited that pipe. Each would wait for the other, so the agent moves its output to the
-    /// entrypoint's log.
+    /// Moves the agent's output to the entrypoint's log, if a later stage of the pipeline reads it.
     fn leave_pipeline(&self) {
-        let Some(agent) = ProcessEntry::read(std::process::id().cast_signed()) else {
-            return;
-        };
-        let inputs: BTreeSet<String> = ProcessEntry::all()
+        let related: Vec<_> = ProcessEntry::all()
             .filter(|process| self.is_younger(process) && !self.is_unrelated(process))
-            .filter_map(|process| process.pipe(STDIN))
             .collect();
-
         let log = format!("/proc/{}/fd/{STDERR}", self.entrypoint.pid);
-        for descriptor in [STDOUT, STDERR] {
-            if agent
-                .pipe(descriptor)
-                .is_some_and(|pipe| inputs.contains(&pipe))
-            {
-                service::redirect_output(descriptor, &log);
-            }
-        }
+        leave_pipes(related.iter(), &log);
     }
 
     /// True if the process may have come from the client, and has no other of those above it.
@@ -168,7 +154,7 @@ impl Subprocesses {
     }
 
     fn is_younger(&self, process: &ProcessEntry) -> bool {
-        start_order(process) > start_order(&self.client)
+        process.start_order() > self.client.start_order()
     }
 
     fn is_unrelated(&self, process: &ProcessEntry) -> bool {
@@ -185,9 +171,22 @@ impl Subprocesses {
     }
 }
 
-/// Within one tick, the IDs give the order.
-fn start_order(process: &ProcessEntry) -> (u64, i32) {
-    (process.started_at, process.pid)
+/// The `filter` of `app 2>&1 | filter` runs until its input ends, and this agent may have inherited
+/// that pipe. Each would wait for the other, so the agent moves such output to the file `log`.
+pub fn leave_pipes<'a>(readers: impl Iterator<Item = &'a ProcessEntry>, log: &str) {
+    let Some(agent) = ProcessEntry::own() else {
+        return;
+    };
+    let inputs: BTreeSet<String> = readers.filter_map(|reader| reader.pipe(STDIN)).collect();
+
+    for descriptor in [STDOUT, STDERR] {
+        if agent
+            .pipe(descriptor)
+            .is_some_and(|pipe| inputs.contains(&pipe))
+        {
+            service::redirect_output(descriptor, log);
+        }
+    }
 }
 
 /// True if `child` may be a helper that the client has daemonized, and that `parent` never started.

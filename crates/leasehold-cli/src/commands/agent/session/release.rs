@@ -105,8 +105,7 @@ impl Session {
         })
     }
 
-    /// Abandons each hold once the processes that the client started during it have exited, or once
-    /// its current lease is over.
+    /// Abandons each hold once the client's orphans have exited, or once its current lease is over.
     async fn abandon_after_orphans(&self, holds: Vec<AgentHold>) -> Vec<JoinHandle<()>> {
         let origin = self.origin.as_ref();
         let mut orphans = origin.and_then(|origin| origin.orphans(self.subprocesses.as_ref()));
@@ -114,9 +113,9 @@ impl Session {
         let mut releases = Vec::new();
 
         loop {
-            let newest_start = orphans.as_mut().and_then(Orphans::newest_start);
+            let horizon = orphans.as_mut().and_then(Orphans::horizon);
             let is_over = |(lease_end, hold): &mut (Instant, AgentHold)| {
-                newest_start.is_none_or(|start| start < hold.granted_at()) || *lease_end <= now()
+                horizon.is_none_or(|horizon| horizon < hold.granted_at()) || *lease_end <= now()
             };
 
             let over = Vec::from_iter(waiting.extract_if(.., is_over).map(|(_, hold)| hold));

@@ -61,7 +61,7 @@ impl Session {
 
                 if let Some(subprocesses) = &self.subprocesses {
                     subprocesses.observe();
-                } else if let Some(origin) = self.origin.as_ref().filter(|_| !is_idle) {
+                } else if let Some(origin) = &self.origin {
                     origin.observe();
                 }
                 next_poll = now + POLL_INTERVAL;
