@@ -51,7 +51,7 @@ class Supplier:
                 while not call.is_done:
                     call.until = now() + MAX_POLL_INTERVAL
                     own.wait(call)
-                    self._close_if_unused(own)
+                    self.close_if_unused()
                 call.result()
         except LockError as error:
             if not isinstance(error, NoAgent):
@@ -59,10 +59,11 @@ class Supplier:
         finally:
             own.close()
 
-    def _close_if_unused(self, own: Connection) -> None:
+    def close_if_unused(self) -> None:
+        """Stop supplying, unless a connection that may need credentials is still open."""
         with self._mutex:
-            if all(connection.ended for connection in self._served):
-                own.close()
+            if self._own and all(connection.ended for connection in self._served):
+                self._own.close()
 
     def _fetch(self) -> str:
         """Return the fields of a request. Without a password, the agent keeps the last one."""

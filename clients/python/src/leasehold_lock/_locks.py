@@ -160,7 +160,10 @@ class Locks:
         return before
 
     def close(self) -> None:
-        """Close the connections. Those with a hold or a wait stay open until that is over."""
+        """Close the connections. Those with a hold or a wait stay open until that is over.
+
+        The agent then disconnects from the store, unless an equal client of this process uses it.
+        """
         self._pool.close()
 
     def __enter__(self) -> Locks:

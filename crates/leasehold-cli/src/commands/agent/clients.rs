@@ -7,7 +7,7 @@ use super::claims::ProcessClaims;
 use super::link::{ClientKey, StoreLink};
 use super::requests::HelloRequest;
 use crate::args::options::StoreOptions;
-use crate::os::spawn_local;
+use crate::os::{now, spawn_local};
 use crate::store::{Store, is_relative, names_store};
 use leasehold::Error;
 use leasehold::url::Url;
@@ -15,15 +15,22 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
+use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 /// How long a client stays connected to the store after its last session, so that another session
 /// with the same key need not connect again.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The same after a `goodbye`. A program that opens and closes a client for each request still keeps
+/// its connection while it is busy.
+const GOODBYE_TIMEOUT: Duration = Duration::from_millis(200);
+
 struct PooledClient {
     link: Rc<StoreLink>,
     sessions: usize,
+    /// The task that disconnects it, while it has no session.
+    idle_timer: Option<AbortHandle>,
 }
 
 /// A store and a process id. A process with several labels has several clients for one store.
@@ -117,10 +124,13 @@ impl ClientPool {
         let new_entry = |key: &ClientKey| PooledClient {
             link: Rc::new(StoreLink::new(key.clone())),
             sessions: 0,
+            idle_timer: None,
         };
 
         let pooled = clients.entry(key).or_insert_with_key(new_entry);
         pooled.sessions += 1;
+        pooled.idle_timer.take().inspect(AbortHandle::abort);
+        pooled.link.has_said_goodbye.set(false);
         Rc::clone(&pooled.link)
     }
 
@@ -135,7 +145,7 @@ impl ClientPool {
         claims
     }
 
-    /// Ends one session. The client is disconnected if it is unused after [`IDLE_TIMEOUT`].
+    /// Ends one session. After the last one, the client is disconnected unless another follows soon.
     pub fn check_in(self: &Rc<ClientPool>, key: &ClientKey) {
         let mut clients = self.clients.borrow_mut();
         let Some(pooled) = clients.get_mut(key) else {
@@ -144,25 +154,26 @@ impl ClientPool {
 
         pooled.sessions -= 1;
         if pooled.sessions == 0 {
-            let pool = Rc::clone(self);
-            let key = key.clone();
-            spawn_local(async move {
-                sleep(IDLE_TIMEOUT).await;
-
-                // The process may have opened another session meanwhile.
-                if let Some(unused) = pool.take_unused(&key) {
-                    disconnect(unused).await;
-                }
-            });
+            let timer = spawn_local(Rc::clone(self).disconnect_when_idle(key.clone()));
+            pooled.idle_timer = Some(timer.abort_handle());
         }
     }
 
-    fn take_unused(&self, key: &ClientKey) -> Option<PooledClient> {
-        let mut clients = self.clients.borrow_mut();
-        if clients.get(key)?.sessions == 0 {
-            clients.remove(key)
-        } else {
-            None
+    async fn disconnect_when_idle(self: Rc<ClientPool>, key: ClientKey) {
+        let deadline = now() + IDLE_TIMEOUT;
+        let may_end_early = || {
+            let clients = self.clients.borrow();
+            clients.get(&key).is_none_or(PooledClient::is_finished)
+        };
+
+        sleep(GOODBYE_TIMEOUT).await;
+        while now() < deadline && !may_end_early() {
+            sleep(GOODBYE_TIMEOUT).await;
+        }
+
+        let unused = self.clients.borrow_mut().remove(&key);
+        if let Some(unused) = unused {
+            disconnect(unused).await;
         }
     }
 
@@ -171,6 +182,15 @@ impl ClientPool {
         for pooled in self.clients.take().into_values() {
             disconnect(pooled).await;
         }
+    }
+}
+
+impl PooledClient {
+    /// True after a `goodbye`, unless a disconnect would cancel a request or the retry of a release.
+    fn is_finished(&self) -> bool {
+        // A request that has outlasted its session still refers to the link.
+        let has_request = Rc::strong_count(&self.link) > 1;
+        self.link.has_said_goodbye.get() && !has_request && !self.link.has_unconfirmed_release.get()
     }
 }
 

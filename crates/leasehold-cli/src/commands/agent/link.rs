@@ -101,6 +101,10 @@ impl ConnectedClient {
 
 /// The library client of one process, or the attempts to connect it.
 pub struct StoreLink {
+    /// True if the process has sent `goodbye`, and has opened no session since.
+    pub has_said_goodbye: Cell<bool>,
+    /// True once the store has not confirmed a release, which is then retried in the background.
+    pub has_unconfirmed_release: Cell<bool>,
     key: ClientKey,
     credentials: Arc<SuppliedCredentials>,
     connected: OnceCell<ConnectedClient>,
@@ -116,6 +120,8 @@ impl StoreLink {
     /// Creates a link without connecting.
     pub fn new(key: ClientKey) -> StoreLink {
         StoreLink {
+            has_said_goodbye: Cell::new(false),
+            has_unconfirmed_release: Cell::new(false),
             key,
             credentials: Arc::default(),
             connected: OnceCell::new(),

@@ -56,6 +56,8 @@ pub enum AgentRequest {
     Resize(ResizeRequest),
     /// Supplies the credentials for the next connections to the store.
     Credentials(Box<CredentialsRequest>),
+    /// Says that the client is being closed.
+    Goodbye,
 }
 
 /// The first request of a connection.
@@ -344,6 +346,7 @@ enum AgentVerb {
     Revoke,
     Resize,
     Credentials,
+    Goodbye,
 }
 
 /// The fields of `acquire`.
@@ -373,7 +376,7 @@ impl AgentVerb {
             AgentVerb::Detach => &["hold", "ttl_ms"],
             AgentVerb::Resume => &["ticket", "wait_ms", "keep_on_failure"],
             AgentVerb::Free => &["instance", "claims", "worker", "min_hold_ms"],
-            AgentVerb::List => &[],
+            AgentVerb::List | AgentVerb::Goodbye => &[],
             AgentVerb::Inspect | AgentVerb::Watch | AgentVerb::Revoke => &["name"],
             AgentVerb::Resize => &["name", "permits"],
             AgentVerb::Credentials => &["user", "password", "url", "wait"],
@@ -392,6 +395,7 @@ impl AgentVerb {
             AgentVerb::Resume => AgentRequest::Resume(serde_json::from_slice(line)?),
             AgentVerb::Free => AgentRequest::Free(serde_json::from_slice(line)?),
             AgentVerb::List => AgentRequest::List,
+            AgentVerb::Goodbye => AgentRequest::Goodbye,
             AgentVerb::Inspect => AgentRequest::Inspect(serde_json::from_slice(line)?),
             AgentVerb::Watch => AgentRequest::Watch(serde_json::from_slice(line)?),
             AgentVerb::Revoke => AgentRequest::Revoke(serde_json::from_slice(line)?),

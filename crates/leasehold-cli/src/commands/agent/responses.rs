@@ -40,6 +40,10 @@ pub struct HelloResponse {
     pub detach: bool,
 }
 
+/// The response to `goodbye`.
+#[derive(Debug, Serialize)]
+pub struct GoodbyeResponse {}
+
 /// The response to `credentials`.
 #[derive(Debug, Serialize)]
 pub struct CredentialsResponse {

@@ -30,8 +30,8 @@ use super::requests::{
     AgentRequest, CheckRequest, CredentialsRequest, HoldRef, LockRef, ResizeRequest,
 };
 use super::responses::{
-    AsString, BusyResponse, CapacityMismatch, ChangeEvent, CredentialsResponse, GrantResponse,
-    LeaseResponse, LossEvent, ResumedLock, StoreResponse,
+    AsString, BusyResponse, CapacityMismatch, ChangeEvent, CredentialsResponse, GoodbyeResponse,
+    GrantResponse, LeaseResponse, LossEvent, ResumedLock, StoreResponse,
 };
 use super::subprocesses::Subprocesses;
 use crate::os::peer::ClientConnection;
@@ -210,6 +210,10 @@ impl Session {
                 Ok(StoreResponse::Freed(handover::free(client, &req).await?))
             }),
             AgentRequest::Credentials(req) => self.supply_credentials(id, *req),
+            AgentRequest::Goodbye => {
+                self.link.has_said_goodbye.set(true);
+                self.outbox.respond(id, GoodbyeResponse {});
+            }
             AgentRequest::List => self.spawn_call(id, async |client| {
                 Ok(StoreResponse::Locks(
                     client.list().await?.iter().map(LockView::from).collect(),

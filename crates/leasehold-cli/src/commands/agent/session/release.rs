@@ -61,6 +61,9 @@ impl Session {
             };
 
             let ReleaseResult { was_held, warning } = hold.release(&session.client(), ending).await;
+            if warning.is_some() {
+                session.link.has_unconfirmed_release.set(true);
+            }
             let reported = if was_held { remaining } else { Duration::ZERO };
             session
                 .outbox
