@@ -63,7 +63,7 @@ impl Dialect {
 
         let writes: Vec<String> = fences
             .iter()
-            .map(|&(name, fence)| self.write_statement(name, fence))
+            .flat_map(|&(name, fence)| self.write_statements(name, fence))
             .collect();
         let writes = writes.join(";");
 
@@ -77,26 +77,41 @@ impl Dialect {
         }
     }
 
-    fn write_statement(self, name: &str, fence: Fence) -> String {
+    fn write_statements(self, name: &str, fence: Fence) -> Vec<String> {
+        let mut statements = vec![self.write_statement(&self.literal(name), fence)];
+
+        // All languages share the row of the true name. In a session whose encoding is not UTF8,
+        // the parameter of `Fence::sql` selects a second row.
+        if self == Dialect::Postgres && !name.is_ascii() {
+            let as_parameter = postgres_literal(name, "pg_client_encoding()");
+            statements.push(self.write_statement(&as_parameter, fence));
+        }
+        statements
+    }
+
+    fn write_statement(self, resource: &str, fence: Fence) -> String {
         let (template, placeholders) = match self {
             Dialect::Postgres | Dialect::Sqlite => (include_str!("write.sql"), "$1, $2, $3"),
             Dialect::MySql => (include_str!("mysql_guarded_write.sql"), "?, ?, ?"),
         };
 
-        let values = format!("{}, {}, '{}'", self.literal(name), fence.token, fence.claim);
+        // MySQL's column for the claim may have a wide character set.
+        let charset = if self == Dialect::MySql {
+            "_ascii "
+        } else {
+            ""
+        };
+        let claim = self.literal(&fence.claim.to_string());
+
+        let values = format!("{resource}, {}, {charset}{claim}", fence.token);
         without_comments(template).replace(placeholders, &values)
     }
 
     /// Spells a name in digits, so that nothing in it can pass for a quote or a placeholder.
     pub(super) fn literal(self, name: &str) -> String {
-        let hex: String = name.bytes().map(|byte| format!("{byte:02x}")).collect();
-
         match self {
-            // The server decodes the parameter of `Fence::sql` in the same way.
-            Dialect::Postgres => {
-                format!("convert_from(decode('{hex}', 'hex'), pg_client_encoding())")
-            }
-            Dialect::MySql => format!("X'{hex}'"),
+            Dialect::Postgres => postgres_literal(name, "'UTF8'"),
+            Dialect::MySql => format!("X'{}'", hex(name)),
             Dialect::Sqlite => sqlite_literal(name),
         }
     }
@@ -181,6 +196,14 @@ const NO_TABLE_MARKERS: [&str; 4] = [
     "no such table: leasehold_fence",
 ];
 
+fn postgres_literal(name: &str, encoding: &str) -> String {
+    format!("convert_from(decode('{}', 'hex'), {encoding})", hex(name))
+}
+
+fn hex(name: &str) -> String {
+    name.bytes().map(|byte| format!("{byte:02x}")).collect()
+}
+
 /// Uses code points, because bytes would depend on the encoding of the database.
 fn sqlite_literal(name: &str) -> String {
     const MAX_ARGUMENTS: usize = 100;
@@ -212,5 +235,59 @@ impl<E: StdError + 'static> StdError for FenceError<E> {
             FenceError::Driver(error) => Some(error),
             _ => None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The cases that all clients share.
+    const TABLE: &str = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../suites/conformance/fences.txt"
+    );
+
+    #[test]
+    fn fence_writes_the_shared_statements() {
+        let table = std::fs::read_to_string(TABLE).unwrap();
+        let cases: Vec<&str> = table.split("\ncase ").skip(1).collect();
+        assert!(!cases.is_empty());
+
+        for case in cases {
+            let header = case.lines().next().unwrap();
+            let words: Vec<&str> = header.splitn(4, ' ').collect();
+            let dialect = match words[0] {
+                "postgres" => Dialect::Postgres,
+                "mysql" => Dialect::MySql,
+                "sqlite" => Dialect::Sqlite,
+                other => panic!("unknown database {other}"),
+            };
+            let fence: Fence = format!("{}-{}", words[1], words[2]).parse().unwrap();
+
+            let statements = dialect.write_statements(words[3], fence);
+
+            let written: Vec<String> = statements.iter().map(|sql| one_line(sql)).collect();
+            assert_eq!(written, expected_writes(case), "{header}");
+        }
+    }
+
+    fn expected_writes(case: &str) -> Vec<String> {
+        let mut writes = Vec::new();
+
+        for write in case.split("\nwrite ").skip(1) {
+            let mut lines = write.lines();
+            let clients = lines.next().unwrap();
+            let statement: String = lines.take_while(|line| line.starts_with(' ')).collect();
+
+            if clients.split(',').any(|client| client == "rust") {
+                writes.push(one_line(&statement));
+            }
+        }
+        writes
+    }
+
+    fn one_line(statement: &str) -> String {
+        statement.split_whitespace().collect::<Vec<_>>().join(" ")
     }
 }
