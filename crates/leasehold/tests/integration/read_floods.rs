@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use leasehold::Client;
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::zookeeper::ZookeeperServer;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const LISTINGS: usize = 200;
 
@@ -15,6 +15,10 @@ const INSPECTIONS: usize = 3000;
 
 /// The latency in each direction, which keeps the calls concurrent.
 const DELAY: Duration = Duration::from_millis(10);
+
+/// A listing that takes longer checks the store this often, with a request of its own.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_PROBE_BYTES: u64 = 1000;
 
 /// A flood of listings sends so little that no write can wait long behind it.
 async fn assert_listings_share_reads(proxy: &Proxy, url: &str) {
@@ -33,9 +37,12 @@ async fn assert_listings_share_reads(proxy: &Proxy, url: &str) {
     let one = bytes_of(1).await;
     proxy.set_delay(DELAY);
 
+    let started = Instant::now();
     let flood = bytes_of(LISTINGS).await;
 
-    assert!(flood < one * LISTINGS as u64 / 2, "{url}: {flood}, {one}");
+    let probes = (started.elapsed().as_millis() / PROBE_INTERVAL.as_millis()) as u64;
+    let limit = (one / 2 + probes * MAX_PROBE_BYTES) * LISTINGS as u64;
+    assert!(flood < limit, "{url}: {flood}, {one}, {probes}");
     guard.release().await.unwrap();
 }
 
