@@ -79,7 +79,10 @@ async fn pause_lasts_while_a_distant_holder_restores() {
     let proxy = Proxy::for_port(server.port());
     let client = connect(&proxy.plain_url()).await;
     let lock = |number: usize| client.mutex(number.to_string()).unwrap().ttl(LONG_TTL);
-    let _guards = join_all((0..COUNT).map(|number| acquire(lock(number)))).await;
+    let mut guards = Vec::new();
+    for first in (0..COUNT).step_by(100) {
+        guards.extend(join_all((first..first + 100).map(|number| acquire(lock(number)))).await);
+    }
     // The restore takes six round trips, which is longer than a pause without extensions.
     proxy.set_delay(Duration::from_millis(250));
 
