@@ -4,6 +4,9 @@
 //! `"labels":{"SERIAL":"text"}`. `SERIAL` is the second half of the claim id, in hex. The first half
 //! identifies the client.
 //!
+//! The first waiter of a pool *holds* the pool's queue, and a store counts its age from that grant.
+//! So `"waited_ms":{"SERIAL":15000}` has the time that it had waited before.
+//!
 //! Stores describe clients, not claims, and a client for each label would cost a thread and
 //! connections.
 
@@ -12,6 +15,7 @@ use crate::runtime::Unpoisoned;
 use leasehold_core::{ClaimId, ResourceName};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// The limit per client info. Claims beyond it show their client's label.
 const MAX_TOTAL_LABEL_BYTES: usize = 32 * 1024;
@@ -26,9 +30,15 @@ pub(crate) struct Labels(Arc<Mutex<AllLabels>>);
 #[derive(Debug, Default)]
 struct AllLabels {
     /// The labels of each resource, by the serial number of their claim.
-    by_resource: BTreeMap<Box<str>, BTreeMap<u64, Arc<str>>>,
+    by_resource: BTreeMap<Box<str>, BTreeMap<u64, ClaimLabel>>,
     /// The claims among them that were detached, oldest first.
     detached: VecDeque<(ResourceName, ClaimId)>,
+}
+
+#[derive(Debug)]
+struct ClaimLabel {
+    text: Arc<str>,
+    waited: Duration,
 }
 
 impl AllLabels {
@@ -45,10 +55,28 @@ impl AllLabels {
 }
 
 impl Labels {
-    pub(crate) fn insert(&self, resource: &ResourceName, claim: ClaimId, label: Arc<str>) {
+    pub(crate) fn insert(&self, resource: &ResourceName, claim: ClaimId, text: Arc<str>) {
         let by_resource = &mut self.0.locked().by_resource;
         let labels = by_resource.entry(resource.as_str().into()).or_default();
-        labels.insert(claim.serial(), label);
+        let waited = Duration::ZERO;
+        labels.insert(claim.serial(), ClaimLabel { text, waited });
+    }
+
+    /// Records how long a labelled claim has waited for a pool's queue so far.
+    pub(crate) fn set_waited(&self, resource: &ResourceName, claim: ClaimId, waited: Duration) {
+        let mut all = self.0.locked();
+        let labels = all.by_resource.get_mut(resource.as_str());
+        if let Some(label) = labels.and_then(|labels| labels.get_mut(&claim.serial())) {
+            label.waited = waited;
+        }
+    }
+
+    /// Returns the time of [`Labels::set_waited`], or zero.
+    pub(crate) fn waited(&self, resource: &str, claim: ClaimId) -> Duration {
+        let all = self.0.locked();
+        let labels = all.by_resource.get(resource);
+        let label = labels.and_then(|labels| labels.get(&claim.serial()));
+        label.map_or(Duration::ZERO, |label| label.waited)
     }
 
     pub(crate) fn remove(&self, resource: &ResourceName, claim: ClaimId) {
@@ -78,7 +106,7 @@ impl Labels {
             .by_resource
             .get(resource.as_str())?
             .get(&claim.serial())
-            .cloned()
+            .map(|label| Arc::clone(&label.text))
     }
 
     /// Adds the labels of all claims to `client_json`, a string that ends with a client's JSON. Those
@@ -132,26 +160,35 @@ impl Labels {
     }
 }
 
-/// Adds the field `labels` to `client_json`. `None` if no label fits, or there is none.
+/// Adds the fields `labels` and `waited_ms` to `client_json`. `None` if no label fits, or there is
+/// none.
 fn append_labels<'a>(
     client_json: &str,
-    labels: impl Iterator<Item = (&'a u64, &'a Arc<str>)>,
+    labels: impl Iterator<Item = (&'a u64, &'a ClaimLabel)>,
 ) -> Option<String> {
     let mut fields = Vec::new();
+    let mut waits = Vec::new();
     let mut bytes = 0;
     for (serial, label) in labels {
-        let field = format!("\"{serial:016x}\":{}", to_ascii_json(label)?);
+        let field = format!("\"{serial:016x}\":{}", to_ascii_json(&label.text)?);
         bytes += field.len() + 1;
         if bytes > MAX_TOTAL_LABEL_BYTES {
             break;
         }
         fields.push(field);
+        if !label.waited.is_zero() {
+            waits.push(format!("\"{serial:016x}\":{}", label.waited.as_millis()));
+        }
     }
     if fields.is_empty() {
         return None;
     }
 
-    append_field(client_json, "labels", &format!("{{{}}}", fields.join(",")))
+    let json = append_field(client_json, "labels", &format!("{{{}}}", fields.join(",")))?;
+    if waits.is_empty() {
+        return Some(json);
+    }
+    append_field(&json, "waited_ms", &format!("{{{}}}", waits.join(",")))
 }
 
 /// Inserts a field before the last `}` of `client_json`. `value` is JSON.
@@ -183,6 +220,8 @@ pub(crate) struct StoredClient {
     client_info: ClientInfo,
     #[serde(default)]
     labels: HashMap<String, String>,
+    #[serde(default)]
+    waited_ms: HashMap<String, u64>,
     /// The [counts](super::task_counts) of the tasks behind its claims.
     #[serde(default)]
     waiting_tasks: HashMap<String, u32>,
@@ -216,6 +255,12 @@ impl StoredClient {
     pub(crate) fn waiting_tasks(&self, claim: ClaimId) -> u32 {
         let count = self.waiting_tasks.get(&format!("{:016x}", claim.serial()));
         count.copied().unwrap_or(0)
+    }
+
+    /// Returns how long a claim had waited for a pool's queue, or zero.
+    pub(crate) fn waited(&self, claim: ClaimId) -> Duration {
+        let millis = self.waited_ms.get(&format!("{:016x}", claim.serial()));
+        Duration::from_millis(millis.copied().unwrap_or(0))
     }
 
     /// Returns the client info, with the claim's own label if it has one.

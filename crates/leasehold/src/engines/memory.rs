@@ -458,7 +458,10 @@ impl State {
             let counts = &client.events.as_ref()?.monitoring().task_counts;
             counts.get(resource.as_str(), view.claim)
         });
+        let waited = (client.filter(|_| view.token.is_some()))
+            .map(|client| client.labels.waited(resource.as_str(), view.claim));
         ClaimInfo {
+            since: Some(view.since + waited.unwrap_or_default()),
             stored_task_count: count.unwrap_or(0),
             ..ClaimInfo::new(view, info)
         }

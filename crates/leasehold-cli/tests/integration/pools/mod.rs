@@ -2,6 +2,8 @@
 
 #[cfg(feature = "_servers")]
 mod stores;
+#[cfg(feature = "_servers")]
+mod waiting_time;
 
 use crate::support::agent::Agent;
 use crate::support::{TestDir, code, err, out, wait_for};

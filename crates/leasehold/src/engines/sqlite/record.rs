@@ -207,7 +207,7 @@ impl Transaction<'_> {
                 };
                 self.rows
                     .update_holder(&self.updated_holder(row, new, capacity))?;
-                if let Some(info) = self.counted_info(lock, row.claim) {
+                if let Some(info) = self.changed_info(lock, row.claim) {
                     self.rows.describe_holder(row, &info)?;
                 }
             }
@@ -249,10 +249,9 @@ impl Transaction<'_> {
                 ttl: instant_nanos(new.lease_end) - self.local.now,
                 lock_delay: to_nanos(new.lock_delay),
                 origin,
-                client_info: waiter_row.map_or_else(
-                    || self.client_info_for(lock, new.claim),
-                    |row| row.client_info.clone(),
-                ),
+                client_info: (self.changed_info(lock, new.claim))
+                    .or_else(|| Some(waiter_row?.client_info.clone()))
+                    .unwrap_or_else(|| self.client_info_for(lock, new.claim)),
             };
 
             self.rows.insert_holder(&row)?;
@@ -317,7 +316,7 @@ impl Transaction<'_> {
                     row.arrival,
                     requested_permits(new.claim, requests),
                 ))?;
-                if let Some(info) = self.counted_info(lock, row.claim) {
+                if let Some(info) = self.changed_info(lock, row.claim) {
                     self.rows.describe_waiter(row, &info)?;
                 }
             }
@@ -371,9 +370,12 @@ impl Transaction<'_> {
             .unwrap_or(info)
     }
 
-    /// Returns the client info of a claim of this client, if a count of tasks may have changed it.
-    fn counted_info(&self, lock: &LockRows<'_>, claim: ClaimId) -> Option<String> {
-        self.task_counts.get(lock.resource, claim)?;
+    /// Returns the client info of a claim of this client, if a count of tasks or its time in a
+    /// pool's queue may have changed it.
+    fn changed_info(&self, lock: &LockRows<'_>, claim: ClaimId) -> Option<String> {
+        if self.labels.waited(lock.resource, claim).is_zero() {
+            self.task_counts.get(lock.resource, claim)?;
+        }
         Some(self.client_info_for(lock, claim))
     }
 }

@@ -502,6 +502,7 @@ fn to_inspection(
 }
 
 /// Describes a holder. Until its client has registered the grant, the age of its hold is unknown.
+/// The holder of a pool's queue, which is named like a notice, has the age of its whole wait.
 pub(crate) fn holder_info(
     registries: &Registries,
     resource: &ResourceName,
@@ -512,7 +513,7 @@ pub(crate) fn holder_info(
     let entry = registries
         .get(&claim.client())
         .and_then(|registry| registry.claims.get(&claim));
-    if entry.is_some_and(|entry| entry.state == HoldState::Waiting) {
+    if entry.is_some_and(|entry| entry.state == HoldState::Waiting) && !resource.is_notice() {
         info.since = None;
     }
     info
