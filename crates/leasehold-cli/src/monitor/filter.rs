@@ -5,7 +5,7 @@ use leasehold::ClaimInfo;
 use wildmatch::WildMatch;
 
 /// A glob as in `list` if it has `*` or `?`, otherwise a substring of the name or of a holder.
-/// Both ignore case, and which separator stands between two words.
+/// Both ignore case, and which separators stand between two words.
 pub struct Filter {
     pattern: Option<WildMatch>,
     text: String,
@@ -40,7 +40,13 @@ impl Filter {
 
 fn normalize(text: &str) -> String {
     let is_separator = |c: char| c.is_whitespace() || "-_:./".contains(c);
-    text.to_lowercase().replace(is_separator, " ")
+    let mut chars: Vec<char> = text
+        .to_lowercase()
+        .replace(is_separator, " ")
+        .chars()
+        .collect();
+    chars.dedup_by(|next, previous| [*next, *previous] == [' '; 2]);
+    String::from_iter(chars)
 }
 
 #[cfg(test)]
@@ -53,9 +59,16 @@ mod tests {
 
     #[test]
     fn case_separators_and_outer_spaces_are_ignored() {
-        for filter in ["nightly report", " report ", "Nightly*", "NIGHTLY_r*"] {
+        for filter in [
+            "nightly report",
+            "nightly  report",
+            " report ",
+            "Nightly*",
+            "NIGHTLY_r*",
+        ] {
             assert!(matches(filter, "nightly-Report"), "{filter}");
         }
+        assert!(matches("order 1", "order::1"));
         assert!(!matches("order:19", "order:119"));
     }
 

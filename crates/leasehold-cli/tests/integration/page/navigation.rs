@@ -19,7 +19,7 @@ fn search_finds_loose_and_past_names_and_survives_reload() {
     );
     let mut browser = open_dashboard(&env, &serve);
 
-    for text in ["nightly report", "nightly ", "Nightly*"] {
+    for text in ["nightly report", "nightly  report", "nightly ", "Nightly*"] {
         search(&mut browser, text);
         browser.expect_in("#locks", &["nightly-report"]);
         search(&mut browser, "monthly");
