@@ -1,5 +1,8 @@
 //! What the CLI uses beyond the stable API. It may change in any release.
 
+pub use crate::engine::generation::{
+    DataLoss, Flushes, Generation, RecoveryPhase, ServerGeneration, Shard,
+};
 pub use crate::engine::{ClientUsage, FirstPause, LockUsage, Usage};
 #[cfg(feature = "redis")]
 pub use crate::engines::redis::redlock::servers as redlock_servers;

@@ -217,7 +217,8 @@ fn modules_on_several_stores() -> Vec<Group> {
             .in_part("databases"),
         module("nested").uses(&[Redis, Postgres]),
         module("page")
-            .uses(&[Redis, Postgres, Chromium, Nginx])
+            .uses(&[Redis, Postgres, Mariadb, Chromium, Nginx])
+            .combinations(&["page::recoveries::mysql_failover_waits_for_a_holder_that_is_late"])
             .with_binary(ExtraBinary::Shipped)
             .cpu_bound()
             .exclusive_if_long()
@@ -291,6 +292,7 @@ fn modules_on_all_stores() -> Vec<Group> {
             "pools::stores::objects",
             "pools::stores::sqlite",
             "pools::stores::zookeeper",
+            "pools::waiting_time::redlock",
         ]),
         all("read_only"),
         all("slow_lookups").combinations(&[

@@ -4,6 +4,7 @@
 //! lease. This file turns those into times on the monitor's clock, and notices renewals.
 
 use super::ending::{ClaimEnd, EndCause, Ending, PollWindow};
+use super::recovery::Restore;
 use super::snapshot::PollTime;
 use leasehold::{ClaimInfo, ClaimState, ResourceName};
 use serde::{Deserialize, Serialize};
@@ -20,12 +21,14 @@ pub struct TrackedClaim {
     pub began: Duration,
     /// When its lease expires, unless it is renewed.
     pub lease_end: Option<Duration>,
+    /// What has become of it since the store may have lost its data.
+    pub restore: Restore,
     /// Its lease cannot expire before this.
     pub(super) valid_until: Option<Duration>,
     /// Its ending, if that is known while the store still lists it.
     pub(super) ending: Option<Ending>,
     /// The end of the last poll that showed it.
-    pub(super) last_seen: Duration,
+    pub last_seen: Duration,
     /// The longest remaining lease that any poll showed: an estimate of the TTL.
     max_lease: Duration,
     /// True once a poll has shown a later end of its lease.
@@ -58,6 +61,11 @@ pub struct EndedClaim {
 }
 
 impl TrackedClaim {
+    /// Returns true if the store lacks it, but its client may yet restore it.
+    pub fn is_pending(&self) -> bool {
+        matches!(self.restore, Restore::Pending(_))
+    }
+
     /// Returns true if a holder that renewed its lease before has stopped doing so. It should renew
     /// when two thirds of its TTL are left, and now has less than one third.
     pub fn has_stopped_renewing(&self) -> bool {
@@ -78,6 +86,7 @@ impl TrackedClaim {
 
     /// Applies the data of a poll. `previous` is the same claim in the previous poll.
     pub(super) fn new(
+        role: ClaimRole,
         time: PollTime,
         info: &ClaimInfo,
         previous: Option<TrackedClaim>,
@@ -96,6 +105,7 @@ impl TrackedClaim {
                 began,
                 lease_end,
                 valid_until,
+                restore: Restore::NotNeeded,
                 ending: None,
                 was_renewed: false,
                 max_lease: left,
@@ -117,7 +127,14 @@ impl TrackedClaim {
         claim.info.stored_task_count = info.stored_task_count;
 
         // Times that differ only by the jitter of the polls keep their earlier values.
-        if info.since.is_some() && began > claim.began + MAX_POLL_JITTER {
+        // A wait lasts as long as its claim, and a restore does not begin a new hold.
+        let is_new_start = match role {
+            ClaimRole::Waits => began + MAX_POLL_JITTER < claim.began,
+            ClaimRole::Holds => {
+                claim.restore == Restore::NotNeeded && began > claim.began + MAX_POLL_JITTER
+            }
+        };
+        if info.since.is_some() && is_new_start {
             claim.began = began;
         }
         if !is_near(claim.lease_end, lease_end) {
@@ -138,6 +155,12 @@ impl TrackedClaim {
 
     pub(super) fn matches_token(&self, holder: &ClaimInfo) -> bool {
         self.info.token.is_none() || holder.token.is_none() || self.info.token == holder.token
+    }
+
+    /// Returns true if the store shows this very hold as younger than it is.
+    pub(super) fn was_rewritten(&self, holder: &ClaimInfo, time: PollTime) -> bool {
+        let began = holder.since.map(|age| time.requested.saturating_sub(age));
+        self.matches_token(holder) && began > Some(self.last_seen + MAX_POLL_JITTER)
     }
 
     /// Marks this hold as the successor of an earlier hold of the same claim, as after a hand-off

@@ -4,6 +4,7 @@
 //! its lease was valid, the store was up and kept its data, and no notice says otherwise.
 
 use super::claims::TrackedClaim;
+use super::recovery::{RecoveryTerms, Restore};
 use super::snapshot::PollTime;
 use leasehold::ClaimState;
 use leasehold::internal::Notice;
@@ -65,8 +66,8 @@ pub struct Ending {
 }
 
 /// What happened to the store between two polls.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct PollWindow {
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct PollWindow {
     /// The time of the later poll.
     pub time: PollTime,
     /// When the last outage ended.
@@ -75,6 +76,8 @@ pub(super) struct PollWindow {
     pub data_loss: Option<ClaimEnd>,
     /// True if holders change frequently.
     pub is_busy: bool,
+    /// What a recovery means for the lock at hand.
+    pub(super) recovery: RecoveryTerms,
 }
 
 impl From<ClaimEnd> for Ending {
@@ -115,6 +118,14 @@ impl Ending {
 
     /// Returns the ending of a hold that disappeared during `window`.
     pub(super) fn determine(hold: &TrackedClaim, window: PollWindow) -> Ending {
+        let window = match hold.restore {
+            Restore::Pending(vanished) => PollWindow {
+                data_loss: window.recovery.end_of(hold),
+                ..vanished
+            },
+            _ => window,
+        };
+
         let inferred = Ending::infer(hold, window);
         // `hold.ending` is already known from a notice or from the hold's state, and usually wins.
         // But a holder's own report of a loss does not say why, and the release of a terminated
@@ -146,8 +157,8 @@ impl Ending {
         // The first arm that fits wins, so a proven fault comes before a suspected one.
         match (hold.info.state, window.data_loss) {
             (ClaimState::Cooldown, _) => ClaimEnd::Released.into(),
-            (ClaimState::Unreachable, _) => ClaimEnd::Unknown.due_to(EndCause::Outage),
             (_, Some(ClaimEnd::Lost)) => probably_lost.due_to(EndCause::DataLoss),
+            (ClaimState::Unreachable, _) => ClaimEnd::Unknown.due_to(EndCause::Outage),
             _ if outage.is_some() && may_have_expired => probably_lost.due_to(EndCause::Outage),
             _ if outage.is_some() => ClaimEnd::Unknown.due_to(EndCause::Outage),
             _ if may_have_expired && hold.has_missed_renewal() => {
@@ -163,8 +174,9 @@ impl Ending {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::monitor::fixtures::{claim, lock_with, snapshot};
+    use crate::monitor::fixtures::{claim, generation, lock_with, snapshot};
     use crate::monitor::{Snapshot, Tracker};
+    use leasehold::internal::{Generation, RecoveryPhase};
     use leasehold::{ClaimId, ClaimInfo};
 
     /// Returns a snapshot with one lock and one client per hold. Times are in seconds.
@@ -172,9 +184,17 @@ mod tests {
         let lock = |id: u64| lock_with(&id.to_string(), vec![claim(id, 1, 0, left * 1000)], vec![]);
         let locks = holds.into_iter().map(lock).collect();
         Snapshot {
-            generation: Some("first".into()),
+            generation: without_recoveries("first", 1),
             ..snapshot(second * 1000, locks)
         }
+    }
+
+    fn without_recoveries(run: &str, mark: u64) -> Generation {
+        let mut generation = generation(run, mark, RecoveryPhase::Closed);
+        for server in generation.servers.values_mut() {
+            server.has_recoveries = false;
+        }
+        generation
     }
 
     /// Returns the endings that the last snapshot shows. `None` is a failed poll.
@@ -192,7 +212,7 @@ mod tests {
 
     fn flushed(snapshot: Snapshot) -> Option<Snapshot> {
         Some(Snapshot {
-            generation: Some("second".into()),
+            generation: without_recoveries("first", 0),
             ..snapshot
         })
     }
@@ -223,14 +243,15 @@ mod tests {
     }
 
     #[test]
-    fn new_generation_is_data_loss_unless_hold_survives() {
-        let after = |holds| endings([Some(poll(0, [1, 2], 9)), flushed(poll(1, holds, 9))]);
+    fn flush_loses_each_hold_that_does_not_come_back() {
+        let after = |holds: &[u64]| {
+            let [first, second] = [1, 6].map(|at| flushed(poll(at, holds.to_vec(), 9)));
+            endings([Some(poll(0, [1, 2], 9)), first, second])
+        };
 
-        assert_eq!(
-            after(vec![]),
-            [ClaimEnd::Lost.due_to(EndCause::DataLoss); 2]
-        );
-        assert_eq!(after(vec![2]), [ClaimEnd::Released.into()]);
+        let lost = ClaimEnd::Lost.due_to(EndCause::DataLoss);
+        assert_eq!(after(&[]), [lost; 2]);
+        assert_eq!(after(&[2]), [lost]);
     }
 
     #[test]
@@ -238,7 +259,8 @@ mod tests {
         let [first, second] = [0, 1].map(|at| move || Some(poll(at, at * 50..at * 50 + 50, 9)));
 
         let healthy = endings([first(), second(), Some(poll(2, [], 0))]);
-        let wiped = endings([first(), second(), flushed(poll(2, [], 0))]);
+        let [flush, end] = [2, 20].map(|at| flushed(poll(at, [], 0)));
+        let wiped = endings([first(), second(), flush, end]);
 
         assert_eq!(healthy, [ClaimEnd::Released.into(); 50]);
         assert_eq!(wiped, [ClaimEnd::Unknown.due_to(EndCause::DataLoss); 50]);
@@ -254,7 +276,7 @@ mod tests {
             ];
             endings(polls.map(|poll| {
                 Some(Snapshot {
-                    generation: None,
+                    generation: Generation::default(),
                     ..poll
                 })
             }))
@@ -287,23 +309,18 @@ mod tests {
 
     #[test]
     fn restart_is_data_loss_only_if_token_counter_is_gone() {
-        let with_generation = |generation: &str, poll| {
+        let restarted = |mark, second| {
             Some(Snapshot {
-                generation: Some(generation.into()),
-                ..poll
+                generation: without_recoveries("second", mark),
+                ..poll(second, [], 0)
             })
         };
-        let first = || with_generation("1run_id:a", poll(0, [1], 9));
-        let after = |generation| endings([first(), with_generation(generation, poll(1, [], 0))]);
-        let lost = [ClaimEnd::Lost.due_to(EndCause::DataLoss)];
+        let first = || Some(poll(0, [1], 9));
+        let after = |mark| endings([first(), restarted(mark, 1), restarted(mark, 6)]);
 
-        assert_eq!(
-            after("1run_id:b"),
-            [ClaimEnd::Unknown.due_to(EndCause::DataLoss)]
-        );
-        assert_eq!(after("0run_id:b"), lost);
-        assert_eq!(after("1run_id:acmdstat_flushall:calls=1"), lost);
-        let long_outage = endings([first(), None, with_generation("1run_id:b", poll(37, [], 0))]);
+        assert_eq!(after(1), [ClaimEnd::Unknown.due_to(EndCause::DataLoss)]);
+        assert_eq!(after(0), [ClaimEnd::Lost.due_to(EndCause::DataLoss)]);
+        let long_outage = endings([first(), None, restarted(1, 37), restarted(1, 42)]);
         assert_eq!(long_outage, [ClaimEnd::Lost.due_to(EndCause::Outage)]);
     }
 }

@@ -1,7 +1,7 @@
 //! Snapshots for tests.
 
 use super::snapshot::{PollTime, Snapshot};
-use leasehold::internal::Usage;
+use leasehold::internal::{Flushes, Generation, RecoveryPhase, ServerGeneration, Usage};
 use leasehold::{ClaimId, ClaimInfo, Inspection, ResourceName};
 use std::time::Duration;
 
@@ -16,6 +16,19 @@ pub fn snapshot(ms: u64, locks: Vec<Inspection>) -> Snapshot {
         locks,
         ..Snapshot::default()
     }
+}
+
+/// Returns the generation of one server that counts its flushes, and whose clients have recoveries.
+pub fn generation(run: &str, mark: u64, recovery: RecoveryPhase) -> Generation {
+    let server = ServerGeneration {
+        run: Some(run.into()),
+        mark,
+        flushes: Some(Flushes::default()),
+        has_recoveries: true,
+        recovery,
+        shard: None,
+    };
+    Generation::single("server", server)
 }
 
 /// Returns a claim with this age and remaining lease, in milliseconds. Zero means unknown.

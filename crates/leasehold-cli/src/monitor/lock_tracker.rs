@@ -5,9 +5,10 @@
 
 use super::claims::{ClaimRole, EndedClaim, TrackedClaim};
 use super::ending::{ClaimEnd, Ending, PollWindow};
+use super::recovery::Restore;
 use super::snapshot::PollTime;
 use leasehold::internal::LockUsage;
-use leasehold::{ClaimId, ClaimState, Inspection};
+use leasehold::{ClaimId, ClaimState, Inspection, ResourceName};
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ const OVERLOAD_TTL: Duration = Duration::from_secs(15);
 /// Tracks one lock across polls.
 #[derive(Debug, Default)]
 pub struct LockTracker {
-    /// The holders in the last poll. A store lists a cooldown as a holder too.
+    /// The holders in the last poll. A store lists a cooldown as a holder too. During a recovery,
+    /// those that the store lacks follow them.
     pub holds: Vec<TrackedClaim>,
     /// The waiters in the last poll, in queue order.
     pub waits: Vec<TrackedClaim>,
@@ -27,7 +29,7 @@ pub struct LockTracker {
     pub(super) overloaded_until: Option<Duration>,
     /// How many permits its holders share; `None` for a mutex.
     pub permits: Option<u32>,
-    /// The number of members, if `waits` are for a pool.
+    /// The number of members, if its latest waiters were those of a pool.
     pub pool_size: Option<u32>,
     /// A lower bound of its holds per second.
     pub rate: f64,
@@ -79,6 +81,17 @@ impl LockTracker {
         !self.is_free() || self.is_overloaded() || (self.recent_holds > 0.0 && self.rate >= 1.0)
     }
 
+    /// Returns its holders and waiters, as a listing would.
+    pub fn to_inspection(&self, resource: &ResourceName) -> Inspection {
+        let infos = |claims: &[TrackedClaim]| claims.iter().map(|it| it.info.clone()).collect();
+        let mut lock = Inspection::free(resource.clone());
+        lock.holders = infos(&self.holds);
+        lock.waiters = infos(&self.waits);
+        lock.permits = self.permits;
+        lock.pool_size = self.pool_size.filter(|_| !self.waits.is_empty());
+        lock
+    }
+
     /// Returns a lower bound of the number of its holds so far.
     pub fn hand_offs(&self) -> u64 {
         self.polled_holds.max(self.reported.holds)
@@ -106,8 +119,13 @@ impl LockTracker {
     ) -> u32 {
         let resource = &lock.resource;
         let time = window.time;
-        self.permits = lock.permits;
-        self.pool_size = lock.pool_size;
+        let is_missing = lock.holders.is_empty() && lock.waiters.is_empty();
+        if !is_missing {
+            self.pool_size = lock.pool_size;
+        }
+        if !is_missing || !window.recovery.is_under_way {
+            self.permits = lock.permits;
+        }
         if lock.is_overloaded || lock.has_more_waiters {
             self.overloaded_until = Some(time.received + OVERLOAD_TTL);
         }
@@ -133,7 +151,7 @@ impl LockTracker {
                     .map(|hold| hold.cooldown_ending(holder, window)),
                 _ => None,
             };
-            let mut hold = TrackedClaim::new(time, holder, same);
+            let mut hold = TrackedClaim::new(ClaimRole::Holds, time, holder, same);
             hold.ending = hold.ending.or(ending);
 
             if let Some(wait) = self.waits.iter().find(|wait| wait.same_claim(holder)) {
@@ -152,7 +170,13 @@ impl LockTracker {
             self.holds.push(hold);
         }
 
-        // The loop above has removed each hold that is still listed, so the rest have ended.
+        // The loop above has removed each hold that is still listed. The rest have ended, unless
+        // they may yet be restored. That is too late once a mutex was granted again.
+        let is_taken = lock.permits.is_none() && !lock.holders.is_empty();
+        let may_restore = window.recovery.is_under_way && (window.recovery.is_paused || !is_taken);
+        let pending: Vec<_> = old
+            .extract_if(.., |hold| may_restore && hold.is_pending())
+            .collect();
         for hold in old {
             let ending = Ending::determine(&hold, window);
             self.losses += u32::from(ending.end.is_loss());
@@ -170,8 +194,11 @@ impl LockTracker {
         }
 
         // This comes after the holds, which show whether a wait has ended with a grant.
-        self.update_waiters(time, lock, ended);
-        let is_idle = lock.holders.is_empty() && lock.pool_size.is_none();
+        self.update_waiters(window, lock, ended);
+        self.holds.extend(pending);
+
+        let is_idle =
+            lock.holders.is_empty() && lock.pool_size.is_none() && !window.recovery.is_under_way;
         self.idle_since = if is_idle && !lock.waiters.is_empty() {
             self.idle_since.or(Some(time.received))
         } else {
@@ -181,7 +208,13 @@ impl LockTracker {
         changed
     }
 
-    fn update_waiters(&mut self, time: PollTime, lock: &Inspection, ended: &mut Vec<EndedClaim>) {
+    fn update_waiters(
+        &mut self,
+        window: PollWindow,
+        lock: &Inspection,
+        ended: &mut Vec<EndedClaim>,
+    ) {
+        let time = window.time;
         let mut old: HashMap<Option<ClaimId>, TrackedClaim> = self
             .waits
             .drain(..)
@@ -189,29 +222,45 @@ impl LockTracker {
             .collect();
         for waiter in &lock.waiters {
             let known = old.remove(&waiter.claim);
-            self.waits.push(TrackedClaim::new(time, waiter, known));
+            self.waits
+                .push(TrackedClaim::new(ClaimRole::Waits, time, waiter, known));
         }
 
-        for wait in old.into_values() {
+        let mut missing = Vec::from_iter(old.into_values());
+        missing.sort_by_key(|wait| wait.began);
+        for wait in missing {
+            if wait.is_pending() && window.recovery.is_under_way {
+                self.waits.push(wait);
+                continue;
+            }
+
             let grant = self
                 .holds
                 .iter()
                 .find(|hold| hold.info.claim == wait.info.claim);
             let (at, end) = match grant {
                 Some(hold) => (hold.began.max(wait.began), ClaimEnd::Granted),
-                None => (time.received, ClaimEnd::Gone),
+                None => (missing_since(&wait, time), ClaimEnd::Gone),
             };
             ended.push(wait.into_ended(&lock.resource, ClaimRole::Waits, at, end.into()));
         }
     }
 
-    /// Returns when a hold ended: at the start of the next hold if there is just one, else now.
+    /// Returns when a hold ended: at the start of the next hold if there is just one, else when
+    /// it was found missing.
     fn end_time(&self, hold: &TrackedClaim, time: PollTime) -> Duration {
+        let latest = missing_since(hold, time);
         match &self.holds[..] {
-            [next] => next
-                .began
-                .clamp(hold.last_seen.min(time.received), time.received),
-            _ => time.received,
+            [next] => next.began.clamp(hold.last_seen.min(latest), latest),
+            _ => latest,
         }
+    }
+}
+
+/// Returns the first poll that has lacked a claim, which the one at `time` lacks.
+fn missing_since(claim: &TrackedClaim, time: PollTime) -> Duration {
+    match claim.restore {
+        Restore::Pending(window) => window.time.received,
+        _ => time.received,
     }
 }

@@ -6,6 +6,7 @@ mod filter;
 #[cfg(test)]
 pub mod fixtures;
 mod lock_tracker;
+mod recovery;
 mod reports;
 mod snapshot;
 mod tracker;
@@ -14,5 +15,6 @@ pub use claims::{ClaimRole, EndedClaim, TrackedClaim};
 pub use ending::{ClaimEnd, EndCause, Ending};
 pub use filter::Filter;
 pub use lock_tracker::LockTracker;
+pub use recovery::Restore;
 pub use snapshot::{PollTime, Progress, Snapshot, poll_store, wait_for_next_poll};
 pub use tracker::Tracker;

@@ -3,8 +3,10 @@
 //! `top` and `serve` poll with this. Each poll starts with a *probe*, a small request that measures
 //! the round trip and detects an outage. The time of the listing then limits how often they poll.
 
-use leasehold::internal::{Cycle, Notice, StoreSnapshot, Usage};
-use leasehold::{ClaimInfo, Client, Error, ErrorKind, Inspection};
+use futures_util::{StreamExt, stream};
+use leasehold::internal::{Cycle, Generation, Notice, StoreSnapshot, Usage};
+use leasehold::{ClaimInfo, Client, Error, ErrorKind, Inspection, ResourceName};
+use std::collections::HashSet;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -12,9 +14,13 @@ use tokio::time::{sleep, timeout};
 /// The name that is inspected to measure the round trip. No data is written.
 const PROBE_NAME: &str = "leasehold:top";
 
-/// How many round trips a listing takes, whatever its length. Reading `Snapshot::generation` takes
-/// two more.
+/// How many round trips a listing takes, whatever its length.
 const LIST_ROUND_TRIPS: u32 = 3;
+
+/// `Snapshot::generation` is read twice, and takes up to two round trips each time.
+const GENERATION_ROUND_TRIPS: u32 = 4;
+
+const MAX_CONCURRENT_INSPECTIONS: usize = 256;
 
 /// The delay after a poll, as a multiple of the time that the store spent on it. With 9, polls take
 /// a tenth of the store's time.
@@ -54,12 +60,14 @@ pub struct Snapshot {
     pub round_trip: Duration,
     /// The locks in use.
     pub locks: Vec<Inspection>,
+    /// The names of those among them that the listing lacked.
+    pub unlisted: Vec<ResourceName>,
     /// The notices, each with the claim that published it.
     pub notices: Vec<(Notice, ClaimInfo)>,
     /// The deadlocks that clients have posted.
     pub cycles: Vec<Cycle>,
-    /// Changes when the store may have lost its data.
-    pub generation: Option<String>,
+    /// Shows, beside an earlier one, whether the store has lost data.
+    pub generation: Generation,
     /// The clients' counts of their holds, if the store has them.
     pub usage: Option<Usage>,
 }
@@ -67,7 +75,8 @@ pub struct Snapshot {
 impl Snapshot {
     /// Returns the delay that limits polls to a tenth of the store's time, excluding the network.
     pub fn min_poll_delay(&self) -> Duration {
-        let round_trips = LIST_ROUND_TRIPS + if self.generation.is_some() { 2 } else { 0 };
+        let has_generation = !self.generation.servers.is_empty();
+        let round_trips = LIST_ROUND_TRIPS + GENERATION_ROUND_TRIPS * u32::from(has_generation);
         let elapsed = self.time.received - self.time.requested;
         let store_time = elapsed.saturating_sub(self.round_trip * round_trips);
 
@@ -93,12 +102,14 @@ pub async fn wait_for_next_poll(client: Option<&Client>, delay: Duration) {
     let _ = timeout(delay, probe_until_failure).await;
 }
 
-/// Takes a snapshot of all locks, with times from `clock`.
+/// Takes a snapshot of all locks, with times from `clock`. It inspects those of `expected` that the
+/// listing lacks.
 ///
 /// # Errors
 /// Errors of [`Client::snapshot`].
 pub async fn poll_store(
     client: &Client,
+    expected: &[ResourceName],
     clock: impl Fn() -> Duration,
     on_progress: impl Fn(Progress),
 ) -> Result<Snapshot, Error> {
@@ -114,38 +125,69 @@ pub async fn poll_store(
                 Err(_) => on_progress(client.list_progress()),
             }
         };
-        let time = PollTime {
-            requested,
-            received: clock(),
-        };
 
         // A long listing may time out on a healthy store, which is no outage. So start again: if
         // the store is really down, the probe at the top of the loop returns the error.
-        let is_slow = time.received - requested > SLOW_LISTING_DELAY;
-        let should_retry = result
-            .as_ref()
-            .is_err_and(|error| is_slow && error.kind() == ErrorKind::Unavailable);
-        if !should_retry {
-            let StoreSnapshot {
-                locks,
-                notices,
-                cycles,
-                generation,
-                usage,
-                ..
-            } = result?;
-            let round_trip = requested - start;
-            return Ok(Snapshot {
-                time,
-                round_trip,
-                locks,
-                notices,
-                cycles,
-                generation,
-                usage,
-            });
-        }
+        let is_slow = clock() - requested > SLOW_LISTING_DELAY;
+        let StoreSnapshot {
+            mut locks,
+            notices,
+            cycles,
+            generation,
+            usage,
+            ..
+        } = match result {
+            Err(error) if is_slow && error.kind() == ErrorKind::Unavailable => continue,
+            result => result?,
+        };
+
+        let Some(found) = inspect_unlisted(client, expected, &locks, &generation).await? else {
+            continue;
+        };
+        let unlisted = found.iter().map(|lock| lock.resource.clone()).collect();
+        locks.extend(found);
+
+        return Ok(Snapshot {
+            time: PollTime {
+                requested,
+                received: clock(),
+            },
+            round_trip: requested - start,
+            locks,
+            unlisted,
+            notices,
+            cycles,
+            generation,
+            usage,
+        });
     }
+}
+
+/// Returns those of `expected` that are in use but not `listed`. `None` if the store may have lost
+/// data since the listing, whose `generation` this is.
+async fn inspect_unlisted(
+    client: &Client,
+    expected: &[ResourceName],
+    listed: &[Inspection],
+    generation: &Generation,
+) -> Result<Option<Vec<Inspection>>, Error> {
+    if expected.is_empty() {
+        return Ok(Some(Vec::new()));
+    }
+
+    let listed: HashSet<_> = listed.iter().map(|lock| &lock.resource).collect();
+    let missing = expected.iter().filter(|name| !listed.contains(name));
+    let inspections: Vec<_> = missing.map(|name| client.inspect(name.as_str())).collect();
+    let results: Vec<_> = stream::iter(inspections)
+        .buffer_unordered(MAX_CONCURRENT_INSPECTIONS)
+        .collect()
+        .await;
+
+    // One node of a Cluster may be down, which is no outage. If the store is, the next read fails.
+    let is_in_use = |lock: &Inspection| !lock.holders.is_empty() || !lock.waiters.is_empty();
+    let found = results.into_iter().flatten().filter(is_in_use).collect();
+    let latest = client.generation().await?;
+    Ok(latest.losses_since(generation).is_empty().then_some(found))
 }
 
 #[cfg(test)]

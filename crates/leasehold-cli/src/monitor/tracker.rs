@@ -1,22 +1,25 @@
 //! Compares consecutive snapshots to find changed holders, lost locks and ended claims.
 //!
 //! `top` and `serve` feed it each poll. It keeps a `LockTracker` per lock, and adds what concerns
-//! the whole store: outages, data loss, notices, and the clients' reports of their holds. A
-//! *generation* is a text from the store that changes when it may have lost its data.
+//! the whole store: outages, recoveries, notices, and the clients' reports of their holds.
 
 use super::claims::EndedClaim;
 use super::ending::{ClaimEnd, Ending, PollWindow};
 use super::lock_tracker::LockTracker;
+use super::recovery::{Recovery, RecoveryWatch};
 use super::reports::ClientReports;
 use super::snapshot::{PollTime, Snapshot};
 use crate::store::pools::is_member;
-use leasehold::internal::Usage;
+use leasehold::internal::{Generation, Usage};
 use leasehold::{Inspection, ResourceName};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
 /// How long the counts of a lock are kept after it was last in use.
 const FREE_LOCK_TTL: Duration = Duration::from_secs(600);
+
+/// Only its queue shows the size of a pool, which may be rare.
+const FREE_POOL_TTL: Duration = Duration::from_hours(24);
 
 const MAX_FREE_LOCKS: usize = 20_000;
 
@@ -47,7 +50,7 @@ pub struct Tracker {
     /// How many holds were lost or revoked.
     pub losses: u64,
     last_poll: Duration,
-    generation: Option<String>,
+    recoveries: RecoveryWatch,
     is_down: bool,
     /// What happened to the store between the last two polls.
     window: PollWindow,
@@ -70,14 +73,16 @@ impl Tracker {
         let before = self.last_poll;
 
         self.apply_notices(snapshot);
-        let window = PollWindow {
-            data_loss: self.find_data_loss(snapshot),
-            ..self.window_until(time)
+        let mut window = self.window_until(time);
+        self.recoveries.update(snapshot, window, &mut self.locks);
+        window.data_loss = self.suspect_data_loss(snapshot);
+        let window_for = |resource: &ResourceName| PollWindow {
+            recovery: self.recoveries.terms_for(resource),
+            ..window
         };
 
         self.window = window;
         self.last_poll = time.received;
-        self.generation.clone_from(&snapshot.generation);
         let is_first = self.first_poll.is_none();
         self.first_poll.get_or_insert(time.requested);
 
@@ -90,7 +95,7 @@ impl Tracker {
                 continue;
             }
 
-            let changed = state.update(window, lock, &mut ended);
+            let changed = state.update(window_for(&lock.resource), lock, &mut ended);
             if !is_first {
                 state.add_changes(time, changed);
                 changes += changed;
@@ -100,7 +105,8 @@ impl Tracker {
         // A listing omits free locks, so all claims of a lock that is missing from it have ended.
         for (resource, state) in &mut self.locks {
             if state.last_seen != time.received && !state.is_free() && !state.is_newer_than(time) {
-                state.update(window, &Inspection::free(resource.clone()), &mut ended);
+                let free = Inspection::free(resource.clone());
+                state.update(window_for(resource), &free, &mut ended);
             }
 
             drop_expired(&mut state.changes, time.received, self.period);
@@ -108,6 +114,7 @@ impl Tracker {
             state.overloaded_until.take_if(|end| *end <= time.received);
         }
 
+        self.recoveries.on_ended(&ended, &self.locks);
         self.add_counts(time, changes, &ended);
         drop_expired(&mut self.changes, time.received, self.period);
 
@@ -115,18 +122,31 @@ impl Tracker {
         let reported = usage.map_or(0.0, |usage| self.apply_reports(usage, is_first, before));
         self.update_rates(reported);
 
-        self.locks
-            .retain(|_, lock| !lock.is_free() || lock.last_seen + FREE_LOCK_TTL > time.received);
+        self.locks.retain(|_, lock| {
+            let ttl = lock.pool_size.map_or(FREE_LOCK_TTL, |_| FREE_POOL_TTL);
+            !lock.is_free() || lock.last_seen + ttl > time.received
+        });
         if self.locks.len() > listed.len() + MAX_FREE_LOCKS {
             self.locks
-                .retain(|_, state| state.last_seen == time.received);
+                .retain(|_, state| state.last_seen == time.received || !state.is_free());
         }
 
         ended
     }
 
     /// Applies an inspection of one lock between two polls, and returns its ended claims.
-    pub fn update_lock(&mut self, time: PollTime, lock: &Inspection) -> Vec<EndedClaim> {
+    /// `generation` must have been read after it.
+    pub fn update_lock(
+        &mut self,
+        time: PollTime,
+        lock: &Inspection,
+        generation: &Generation,
+    ) -> Vec<EndedClaim> {
+        // Only polls follow a recovery.
+        if self.recoveries.may_explain_absence(generation) {
+            return Vec::new();
+        }
+
         let window = self.window_until(time);
         let mut ended = Vec::new();
 
@@ -159,9 +179,19 @@ impl Tracker {
         self.is_down = true;
     }
 
-    /// Returns true if the last poll showed that the store has lost its data.
-    pub fn has_lost_data(&self) -> bool {
-        self.window.data_loss == Some(ClaimEnd::Lost)
+    /// Returns the recovery that is under way, or that the last poll has ended.
+    pub fn recovery(&self) -> Option<&Recovery> {
+        self.recoveries.recovery()
+    }
+
+    /// Returns true while holders may yet restore their locks.
+    pub fn is_recovering(&self) -> bool {
+        self.recoveries.is_under_way()
+    }
+
+    /// Returns the locks that the next poll must inspect if its listing lacks them.
+    pub fn locks_to_inspect(&self) -> Vec<ResourceName> {
+        self.recoveries.locks_to_inspect()
     }
 
     /// Counts a loss that became known after its hold had ended.
@@ -254,8 +284,8 @@ impl Tracker {
         PollWindow {
             time,
             is_busy,
-            data_loss: None,
             recovered_at: self.window.recovered_at,
+            ..PollWindow::default()
         }
     }
 
@@ -278,15 +308,13 @@ impl Tracker {
         }
     }
 
-    /// Returns `Lost` if the store has lost its data since the last poll, `Unknown` if it may have,
-    /// and `None` if nothing suggests it.
-    fn find_data_loss(&self, snapshot: &Snapshot) -> Option<ClaimEnd> {
-        let generations = self.generation.as_ref().zip(snapshot.generation.as_ref());
-        if generations.is_some_and(|(before, now)| before == now) {
+    /// Returns `Unknown` if a store that does not count its flushes may have been emptied.
+    fn suspect_data_loss(&self, snapshot: &Snapshot) -> Option<ClaimEnd> {
+        let mut servers = snapshot.generation.servers.values();
+        if self.recovery().is_some() || servers.any(|server| server.flushes.is_some()) {
             return None;
         }
 
-        // A hold that is still there proves that the data has survived.
         let has_survivor = |lock: &Inspection| {
             let holds = self
                 .lock(&lock.resource)
@@ -299,17 +327,7 @@ impl Tracker {
             return None;
         }
 
-        if let Some((before, now)) = generations {
-            let is_lost = is_data_loss(before, now);
-            return Some(if is_lost {
-                ClaimEnd::Lost
-            } else {
-                ClaimEnd::Unknown
-            });
-        }
-
-        // Without a generation, the only sign is that the long holds of several clients vanish
-        // together.
+        // The only sign is that the long holds of several clients vanish together.
         let holds = self.locks.values().flat_map(|lock| &lock.holds);
         let long_holds = holds
             .filter(|hold| hold.ending.is_none() && hold.began + self.period <= hold.last_seen);
@@ -371,18 +389,6 @@ impl Tracker {
         }
         self.rate = rate(reported.max(polled(&self.changes)));
     }
-}
-
-/// Returns true if a changed generation proves a data loss.
-///
-/// On Redis, a generation is `1` or `0` for whether the token counter exists, then the server's
-/// `run_id`, then its counts of flushes. Under the same `run_id`, any change is a flush or a
-/// vanished counter. Another `run_id` means a restart or a failover, which may have kept the data,
-/// so only a vanished counter proves a loss.
-fn is_data_loss(before: &str, now: &str) -> bool {
-    let [old_run, new_run] =
-        [before, now].map(|info| info.split_once("run_id:")?.1.split("cmdstat_").next());
-    old_run == new_run || (before.starts_with('1') && now.starts_with('0'))
 }
 
 fn drop_expired(changes: &mut VecDeque<(Duration, u32)>, now: Duration, period: Duration) {
@@ -597,7 +603,8 @@ mod tests {
     #[test]
     fn listing_older_than_single_inspection_is_ignored() {
         let mut tracker = tracker(&[(1000, held(1, 1, 900))]);
-        tracker.update_lock(snapshot(1300, vec![]).time, &held(2, 2, 900)[0]);
+        let time = snapshot(1300, vec![]).time;
+        tracker.update_lock(time, &held(2, 2, 900)[0], &Generation::default());
 
         let mut late = snapshot(1400, held(1, 1, 900));
         late.time.requested = Duration::from_millis(1200);

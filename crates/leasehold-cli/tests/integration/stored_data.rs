@@ -355,6 +355,28 @@ fn history_file_keeps_its_outcomes_and_other_troubles() {
     }
 }
 
+#[test]
+fn history_file_keeps_its_samples_and_open_holds() {
+    let dir = TestDir::new();
+    let stored = data_folder("5b5beb6b-history").join("history.json");
+    fs::copy(&stored, dir.path("history.json")).unwrap();
+    // A successful poll would end the open holds, and drop the samples from the future.
+    let url = format!(
+        "redis://127.0.0.1:{}",
+        leasehold_testkit::process::free_port()
+    );
+    let command = dir.leasehold(&["serve", "--url", &url, "--history", "history.json"]);
+    let mut serve = ServeProcess::start(&dir, command);
+    wait_for("a poll", || serve.event("")["store"]["down_since"].as_u64());
+
+    serve.stop("TERM");
+
+    let mut saved = read_json(dir.path("history.json"));
+    let outage = saved["troubles"].as_array_mut().unwrap().remove(0);
+    assert_eq!(outage["kind"], "store_down");
+    assert_eq!(saved, read_json(stored));
+}
+
 /// Starts the dashboard with a stored history, and returns the file that it saves on exit.
 fn load_and_save_history(folder: &str) -> Value {
     let dir = TestDir::new();

@@ -5,6 +5,7 @@
 //! is an ordinary lock whose *reserved* name has a prefix that users' names cannot have.
 
 use super::{CALL_TIMEOUT, Client};
+use crate::engine::generation::Generation;
 use crate::error::Error;
 use crate::lock::detached_hold::DetachedHold;
 use crate::lock::guard::Guard;
@@ -38,17 +39,10 @@ impl Client {
     /// This method is cancel safe: it only reads.
     #[doc(hidden)]
     pub async fn snapshot(&self) -> Result<StoreSnapshot, Error> {
-        let driver = self.session.driver();
-        driver.wake(None).await?;
-
-        // The generation changes when the store may have lost its data. It is read before and after
-        // the locks, to detect a change in between.
-        let generation = || driver.call(CALL_TIMEOUT, |limit| driver.engine().generation(limit));
-
-        let first_generation = generation().await?;
+        let first_generation = self.generation().await?;
         let mut snapshot = self.read_all().await?;
-        let generation = generation().await?;
-        if generation != first_generation {
+        let generation = self.generation().await?;
+        if !generation.losses_since(&first_generation).is_empty() {
             // The locks may be those of the earlier generation.
             snapshot = self.read_all().await?;
         }
@@ -57,6 +51,24 @@ impl Client {
             generation,
             ..snapshot
         })
+    }
+
+    /// Reads what shows, beside an earlier result, whether the store has lost data.
+    ///
+    /// # Errors
+    /// Same as [`Client::inspect`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it only reads.
+    #[doc(hidden)]
+    pub async fn generation(&self) -> Result<Generation, Error> {
+        let driver = self.session.driver();
+        driver.wake(None).await?;
+        driver
+            .call(CALL_TIMEOUT, |deadline| {
+                driver.engine().generation(deadline)
+            })
+            .await
     }
 
     /// Describes where the locks are: the server, and the database, schema, prefix or namespace.

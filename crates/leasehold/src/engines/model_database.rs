@@ -329,6 +329,10 @@ impl RecoverableDatabase for SimulatedOpener {
         is_connected && self.identify(pool).await.is_ok_and(is_other)
     }
 
+    async fn differs_from(&self, pool: &SimulatedPool, identity: &str) -> Result<bool, Error> {
+        Ok(self.identify(*pool).await?.0 != identity)
+    }
+
     async fn raise_counter_above(&self, pool: &SimulatedPool, token: u64) -> Result<(), Error> {
         let raise = Statement::RaiseAbove { token };
         self.query_on(*pool, raise).await.map(drop)

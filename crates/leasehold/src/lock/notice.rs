@@ -6,6 +6,7 @@
 
 use super::kinds::pool_queue::list_as_pool;
 use super::waits::Cycle;
+use crate::engine::generation::Generation;
 use crate::engine::{ClaimInfo, Inspection, Usage};
 use leasehold_core::{ClaimId, ResourceName};
 
@@ -45,8 +46,8 @@ pub struct StoreSnapshot {
     pub notices: Vec<(Notice, ClaimInfo)>,
     /// The likely deadlocks, and those that have recently ended with a victim.
     pub cycles: Vec<Cycle>,
-    /// Changes when the store may have lost its data; `None` if the store cannot detect that.
-    pub generation: Option<String>,
+    /// Shows, beside an earlier one, whether the store has lost data.
+    pub generation: Generation,
     /// The clients' counts of their holds; `None` on stores other than Redis, and with Redlock.
     pub usage: Option<Usage>,
 }

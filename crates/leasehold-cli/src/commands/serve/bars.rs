@@ -1,6 +1,6 @@
 //! Holds and waits as timeline bars: their format in the dashboard and in the history file.
 
-use crate::monitor::{ClaimEnd, ClaimRole, EndCause, EndedClaim, Ending, TrackedClaim};
+use crate::monitor::{ClaimEnd, ClaimRole, EndCause, EndedClaim, Ending, Restore, TrackedClaim};
 use crate::output::stderr::printable;
 use crate::output::view::millis;
 use leasehold::{ClaimInfo, ClaimState, ClientInfo};
@@ -29,6 +29,9 @@ pub struct ClaimBar {
     /// True for an ongoing hold whose holder has stopped renewing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_overdue: bool,
+    /// For an ongoing claim that a recovery has not brought back.
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    restore: Option<RestoreState>,
     state: ClaimState,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub claim: Option<String>,
@@ -53,12 +56,24 @@ pub struct ClaimBar {
     waiting_tasks: Option<NonZero<usize>>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum RestoreState {
+    Pending,
+    Failed,
+}
+
 impl ClaimBar {
     /// Returns the bar of an ongoing claim.
     pub fn new(role: ClaimRole, tracked: &TrackedClaim) -> ClaimBar {
         ClaimBar {
             to: tracked.lease_end.map(millis),
             is_overdue: role == ClaimRole::Holds && tracked.has_stopped_renewing(),
+            restore: match tracked.restore {
+                Restore::Pending(_) => Some(RestoreState::Pending),
+                Restore::Failed => Some(RestoreState::Failed),
+                Restore::NotNeeded | Restore::Done => None,
+            },
             ..ClaimBar::from_info(role, &tracked.info, tracked.began)
         }
     }
@@ -74,6 +89,7 @@ impl ClaimBar {
             outcome: None,
             cause: None,
             is_overdue: false,
+            restore: None,
             state: info.state,
             claim: info.claim.map(|claim| claim.to_string()),
             token: info.token.map(|token| token.to_string()),
@@ -100,6 +116,7 @@ impl ClaimBar {
         let mut bar = ClaimBar {
             to,
             is_overdue: false,
+            restore: None,
             waiting_tasks: None,
             ..ClaimBar::new(ended.role, &ended.claim)
         };

@@ -5,7 +5,7 @@
 
 use super::bars::ClaimBar;
 use super::order::sorted_by;
-use crate::monitor::{ClaimRole, EndedClaim, Ending};
+use crate::monitor::{ClaimEnd, ClaimRole, EndedClaim, Ending, TrackedClaim};
 use crate::output::view::millis;
 use serde::Serialize;
 use std::collections::{HashMap, VecDeque};
@@ -44,6 +44,22 @@ pub struct DurationStats {
     pub median: u64,
     /// The 99th percentile, in milliseconds.
     pub p99: u64,
+}
+
+impl DurationStats {
+    /// Returns the statistics of the holds or the waits among `bars`; `None` if there are none.
+    pub fn of<'b>(bars: impl Iterator<Item = &'b ClaimBar>, role: ClaimRole) -> Option<Self> {
+        let bars = bars.filter(|bar| bar.role == role);
+        let mut times: Vec<u64> = bars.map(ClaimBar::duration_ms).collect();
+        times.sort_unstable();
+
+        let rank = |percent: usize| times.get((times.len() * percent).div_ceil(100).max(1) - 1);
+        Some(DurationStats {
+            count: times.len(),
+            median: *rank(50)?,
+            p99: *rank(99)?,
+        })
+    }
 }
 
 impl History {
@@ -107,6 +123,16 @@ impl History {
         amended
     }
 
+    /// Records that a wait, which has already ended, did so with a grant at this time.
+    pub fn grant_wait(&mut self, name: &str, wait: &TrackedClaim, at: Duration) {
+        let claim = wait.info.claim.map(|claim| claim.to_string());
+        let mut bars = self.locks.get_mut(name).into_iter().flatten();
+        if let Some(bar) = bars.rfind(|bar| bar.role == ClaimRole::Waits && bar.claim == claim) {
+            bar.to = Some(millis(at));
+            bar.set_ending(ClaimEnd::Granted.into());
+        }
+    }
+
     /// Drops the bars that are older than [`MAX_AGE`], or over their lock's quota.
     pub fn expire(&mut self, now: Duration) {
         let oldest = millis(now.saturating_sub(MAX_AGE));
@@ -128,20 +154,6 @@ impl History {
     /// Returns the bars of one lock, the newest first.
     pub fn bars(&self, name: &str) -> impl Iterator<Item = &ClaimBar> {
         self.locks.get(name).into_iter().flatten().rev()
-    }
-
-    /// Returns the statistics of a lock's holds or waits; `None` if none has ended.
-    pub fn stats(&self, name: &str, role: ClaimRole) -> Option<DurationStats> {
-        let bars = self.bars(name).filter(|bar| bar.role == role);
-        let mut times: Vec<u64> = bars.map(ClaimBar::duration_ms).collect();
-        times.sort_unstable();
-
-        let rank = |percent: usize| times.get((times.len() * percent).div_ceil(100).max(1) - 1);
-        Some(DurationStats {
-            count: times.len(),
-            median: *rank(50)?,
-            p99: *rank(99)?,
-        })
     }
 
     /// Returns how many bars one lock may have, so that a busy lock cannot displace the others.
@@ -214,8 +226,8 @@ fn record_gap(bar: &ClaimBar, complete_since: &mut [u64; 2]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::monitor::Tracker;
     use crate::monitor::fixtures::{claim, lock_with, snapshot};
-    use crate::monitor::{ClaimEnd, Tracker};
 
     /// Returns a hold of `name` that lasted from second `from` to second `to`.
     fn hold(name: &str, from: u64, to: u64) -> EndedClaim {
@@ -228,12 +240,12 @@ mod tests {
     #[test]
     fn stats_have_median_and_p99() {
         let mut history = History::default();
-        assert_eq!(history.stats("a", ClaimRole::Holds), None);
+        assert_eq!(DurationStats::of(history.bars("a"), ClaimRole::Holds), None);
         for seconds in 1..=200 {
             history.add(&[hold("a", 0, seconds)]);
         }
 
-        let stats = history.stats("a", ClaimRole::Holds);
+        let stats = DurationStats::of(history.bars("a"), ClaimRole::Holds);
         assert_eq!(
             stats,
             Some(DurationStats {
@@ -242,7 +254,7 @@ mod tests {
                 p99: 198_000
             })
         );
-        assert_eq!(history.stats("a", ClaimRole::Waits), None);
+        assert_eq!(DurationStats::of(history.bars("a"), ClaimRole::Waits), None);
     }
 
     #[test]

@@ -34,6 +34,8 @@ pub enum IncidentKind {
     DeadlockVictim,
     /// A Redis primary grants no lock, because its replicas are silent.
     ReplicaStall,
+    /// The store has lost data, or may have, and holders restore their locks.
+    Recovery,
     /// A hold ended without a release.
     Lost,
     /// A holder crashed, was killed, hung or reached `--max-runtime`.
@@ -55,6 +57,11 @@ pub enum IncidentKind {
 }
 
 impl IncidentKind {
+    /// Returns true if each occurrence is a separate incident, with its own duration.
+    fn is_separate(self) -> bool {
+        matches!(self, IncidentKind::StoreDown | IncidentKind::Recovery)
+    }
+
     /// Returns true for the ending of a hold, which has no duration.
     pub fn is_instant(self) -> bool {
         use IncidentKind::*;
@@ -166,6 +173,12 @@ impl Incidents {
         self.evict_excess();
     }
 
+    /// Ends the incidents of one kind, even if the last poll has shown them.
+    pub fn end_all(&mut self, kind: IncidentKind) {
+        let entries = self.entries.values_mut().filter(|entry| entry.kind == kind);
+        entries.for_each(|entry| entry.is_now = false);
+    }
+
     /// Records one observation.
     pub fn record(&mut self, now: Duration, observation: Observation) {
         let Observation {
@@ -196,13 +209,12 @@ impl Incidents {
 
     /// Removes and returns the incident that `next` continues or repeats.
     fn remove_predecessor(&mut self, next: &Incident) -> Option<Incident> {
-        let is_predecessor = |item: &&Incident| match next.kind {
-            // Each outage is a separate incident, with its own duration.
-            IncidentKind::StoreDown => item.from == next.from,
-            _ => {
-                item.subject() == next.subject()
-                    && (item.is_now || item.to + millis(MAX_GAP) >= next.to)
+        let is_predecessor = |item: &&Incident| {
+            if next.kind.is_separate() {
+                return item.from == next.from;
             }
+            item.subject() == next.subject()
+                && (item.is_now || item.to + millis(MAX_GAP) >= next.to)
         };
 
         let bound = |from| (next.kind, next.name.clone(), from, String::new());
@@ -327,7 +339,7 @@ pub fn group_similar<'t>(incidents: &[&'t Incident]) -> Vec<IncidentGroup<'t>> {
     for &item in incidents {
         let is_similar = |group: &&mut IncidentGroup| {
             item.is_similar(group.troubles[0])
-                && item.kind != IncidentKind::StoreDown
+                && !item.kind.is_separate()
                 && item.to + millis(MAX_GROUP_GAP) > group.earliest_end
         };
 

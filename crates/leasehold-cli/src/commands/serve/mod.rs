@@ -10,6 +10,7 @@ mod listener;
 mod monitor;
 mod order;
 mod page;
+mod pools;
 mod records;
 mod samples;
 mod state;

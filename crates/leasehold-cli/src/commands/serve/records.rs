@@ -13,13 +13,15 @@ use super::bars::ClaimBar;
 use super::deadlocks::Deadlocks;
 use super::history::{History, MAX_AGE};
 use super::incidents::{IncidentKind, Incidents, MAX_GAP, Observation};
+use super::pools::PoolGrants;
 use super::samples::Samples;
 use crate::monitor::{
-    ClaimEnd, ClaimRole, EndCause, EndedClaim, Ending, PollTime, Progress, Snapshot, Tracker,
+    ClaimEnd, ClaimRole, EndCause, EndedClaim, Ending, PollTime, Progress, Restore, Snapshot,
+    Tracker,
 };
 use crate::output::view::{self, millis};
-use leasehold::internal::Notice;
 use leasehold::internal::text::format_duration;
+use leasehold::internal::{Generation, Notice};
 use leasehold::{ClaimInfo, ClaimState, Inspection, ResourceName};
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -84,6 +86,7 @@ pub struct Records {
     pub replica_stalls: Vec<String>,
     /// The progress of a slow listing.
     pub progress: Option<Progress>,
+    pool_grants: PoolGrants,
     /// The clients that had published a `Notice::Blocked` at the last poll.
     blocked_clients: HashSet<u64>,
     /// The notices of the last poll. A notice stays in the store for many polls, and must correct
@@ -118,19 +121,10 @@ impl Records {
         let ended = self.tracker.update(snapshot);
         let now = snapshot.time.received;
 
-        if let Some((previous, _)) = self.last_poll
-            && self.tracker.has_lost_data()
-        {
-            // Only a full poll can detect a data loss. If `update_lock` has seen holds vanish since
-            // the previous poll, it may have recorded them as released, so correct them.
-            let ended_since_poll = |bar: &ClaimBar| bar.to > Some(millis(previous.received));
-            self.amend(now, &|bar| {
-                ended_since_poll(bar).then(|| ClaimEnd::Lost.due_to(EndCause::DataLoss))
-            });
-        }
-
         self.end_saved_holds(snapshot);
         self.add_ended(now, &ended);
+        self.pool_grants
+            .update(now, &ended, &self.tracker, &mut self.history);
         self.apply_late_notices(snapshot);
         self.record_revocations(now);
 
@@ -151,7 +145,11 @@ impl Records {
         let mut observed = self.observations(now);
         observed.extend(self.deadlocks.update(&snapshot.cycles, now));
         observed.extend(self.observe_replica_stalls(now));
+        observed.extend(self.observe_recovery());
         self.incidents.update(now, observed);
+        if !self.tracker.is_recovering() {
+            self.incidents.end_all(IncidentKind::Recovery);
+        }
 
         let (held, waiting) = self.tracker.totals();
         // `held` includes the locks that are only in cooldown.
@@ -176,9 +174,19 @@ impl Records {
         })
     }
 
-    /// Applies an inspection of one lock.
-    pub fn update_lock(&mut self, time: PollTime, lock: &Inspection) {
-        let ended = self.tracker.update_lock(time, lock);
+    fn observe_recovery(&self) -> Option<Observation> {
+        let recovery = self.tracker.recovery()?;
+        Some(Observation {
+            kind: IncidentKind::Recovery,
+            name: String::new(),
+            since: recovery.began,
+            text: recovery.summary()?,
+        })
+    }
+
+    /// Applies an inspection of one lock. `generation` must have been read after it.
+    pub fn update_lock(&mut self, time: PollTime, lock: &Inspection, generation: &Generation) {
+        let ended = self.tracker.update_lock(time, lock, generation);
         self.add_ended(time.received, &ended);
     }
 
@@ -209,10 +217,12 @@ impl Records {
         self.tracker.on_failure();
     }
 
-    /// Returns true if a delayed poll could miss the expiry of a lease, or the end of an outage.
+    /// Returns true if a delayed poll could miss the expiry of a lease, the end of an outage, or a
+    /// restored hold.
     pub fn is_urgent(&self) -> bool {
         let mut holds = self.tracker.locks().flat_map(|(_, lock)| &lock.holds);
         self.down.is_some()
+            || self.tracker.is_recovering()
             || holds.any(|hold| {
                 hold.info
                     .lease_left
@@ -375,6 +385,7 @@ impl Records {
             // A revoked hold may go on as a cooldown.
             let holds = lock.holds.iter().filter(|hold| {
                 matches!(hold.info.state, ClaimState::Revoked | ClaimState::Cooldown)
+                    && hold.restore != Restore::Failed
             });
             for mut bar in holds.map(|hold| ClaimBar::new(ClaimRole::Holds, hold)) {
                 let claim = bar.claim.clone().unwrap_or_default();
@@ -485,7 +496,8 @@ impl Records {
                 add(IncidentKind::SlowHandOver, idle, text);
             }
 
-            if let Some(hold) = lock.holds.iter().find(|hold| hold.has_stopped_renewing()) {
+            let mut listed = lock.holds.iter().filter(|hold| !hold.is_pending());
+            if let Some(hold) = listed.find(|hold| hold.has_stopped_renewing()) {
                 let text = format!("{} has stopped renewing", view::client_text(&hold.info));
                 add(IncidentKind::NotRenewing, now, text);
             }
@@ -570,7 +582,7 @@ fn incident_for(Ending { end, cause }: Ending) -> Option<(IncidentKind, &'static
         (ClaimEnd::Lost, Some(EndCause::Outage)) => (Lost, "the lease expired during an outage"),
         (ClaimEnd::Lost, Some(EndCause::DataLoss)) => (Lost, "the store lost its data"),
         (_, Some(EndCause::Outage)) => (Unknown, "released or lost during an outage"),
-        (_, Some(EndCause::DataLoss)) => (Unknown, "released, or lost when all locks vanished"),
+        (_, Some(EndCause::DataLoss)) => (Unknown, "released, or lost with the store's data"),
     })
 }
 

@@ -6,7 +6,7 @@
 
 use super::monitor::Scrape;
 use super::records::Records;
-use crate::monitor::{ClaimEnd, EndCause, Ending, LockTracker, TrackedClaim};
+use crate::monitor::{ClaimEnd, EndCause, Ending, LockTracker};
 use crate::output::metrics::{label, render_metrics as render, set_gauge};
 use leasehold::{ClaimInfo, Inspection};
 use metrics::{Label, counter, describe_counter};
@@ -104,14 +104,8 @@ fn is_overloaded(lock: &Inspection, records: &Records) -> bool {
 }
 
 fn last_listing(records: &Records) -> Vec<Inspection> {
-    let infos = |claims: &[TrackedClaim]| claims.iter().map(|claim| claim.info.clone()).collect();
     let in_use = records.tracker.locks().filter(|(_, lock)| !lock.is_free());
-    Vec::from_iter(in_use.map(|(resource, lock)| {
-        let mut inspection = Inspection::free(resource.clone());
-        inspection.holders = infos(&lock.holds);
-        inspection.waiters = infos(&lock.waits);
-        inspection
-    }))
+    Vec::from_iter(in_use.map(|(resource, lock)| lock.to_inspection(resource)))
 }
 
 fn record_endings(records: &Records) {

@@ -8,9 +8,11 @@ use super::deadlocks::DeadlockStep;
 use super::history::DurationStats;
 use super::incidents::{Incident, IncidentGroup, IncidentKind, group_similar};
 use super::order::sorted_by;
+use super::pools::{is_pool, taken_members};
 use super::records::Records;
 use crate::monitor::{ClaimRole, Filter, LockTracker, Progress, TrackedClaim};
 use crate::output::view::millis;
+use crate::store::pools::is_member;
 use leasehold::internal::LockUsage;
 use leasehold::internal::text;
 use leasehold::url::Url;
@@ -29,6 +31,9 @@ const LOSS_BADGE_TTL: Duration = Duration::from_secs(600);
 
 /// The number of holders and of waiters that the page of a lock shows.
 const MAX_CLAIMS: usize = 200;
+
+/// How many ended holds and waits the page of a pool has, like that of any other lock.
+const MAX_PAST_CLAIMS: usize = 400;
 
 /// The rows that the overview requests.
 #[derive(Clone, Debug)]
@@ -67,7 +72,7 @@ pub struct Overview<'r> {
     rows: Vec<LockRow<'r>>,
 }
 
-/// The summary of one lock.
+/// The summary of one lock. The holders of a pool are those of its members.
 #[derive(Debug, Serialize)]
 pub struct LockRow<'r> {
     name: &'r str,
@@ -85,7 +90,9 @@ pub struct LockRow<'r> {
     hand_offs: f64,
     lost: u32,
     permits: Option<u32>,
-    /// The number of members, if the waiters wait for a pool.
+    /// True if the name stands for the locks `NAME:…`.
+    is_pool: bool,
+    /// The number of members, if a poll has seen waiters of this pool.
     pool_size: Option<u32>,
     /// The permits of all holders.
     permits_held: u32,
@@ -101,6 +108,8 @@ pub struct LockPage<'r> {
     members: Vec<LockRow<'r>>,
     /// Ended holds and waits, the newest first.
     past: Vec<&'r ClaimBar>,
+    /// How many holds of the history were lost or revoked.
+    past_losses: usize,
     holds: Option<DurationStats>,
     waits: Option<DurationStats>,
     /// The sums of the holds that clients have reported.
@@ -145,7 +154,7 @@ impl<'r> Overview<'r> {
             .tracker
             .locks()
             .map(|(resource, lock)| (resource.as_str(), lock))
-            .chain(past.map(|name| (name, &free)));
+            .chain(past.map(|name| (name, last_known(records, name).unwrap_or(&free))));
         let found = found.filter(|(name, lock)| {
             search.matches(
                 name,
@@ -159,7 +168,10 @@ impl<'r> Overview<'r> {
             (sort_key(lock, worst.get(name).copied(), &query.sort), name)
         });
 
-        let row = |(name, lock)| LockRow::new(name, lock, worst.get(name).copied(), MAX_ROW_CLAIMS);
+        let row = |(name, lock)| LockRow {
+            trouble: worst.get(name).copied(),
+            ..LockRow::of_name(records, name, lock, MAX_ROW_CLAIMS)
+        };
         let matching = found.len();
         let (held, waiting) = records.tracker.totals();
         Overview {
@@ -207,6 +219,10 @@ fn past_names<'r>(records: &'r Records, query: &RowQuery) -> HashSet<&'r str> {
     names
 }
 
+fn last_known<'r>(records: &'r Records, name: &str) -> Option<&'r LockTracker> {
+    records.tracker.lock(&ResourceName::new(name).ok()?)
+}
+
 /// Serializes a rate with the mark that makes the dashboard show it as "at least".
 fn lower_bound<S: Serializer>(rate: &f64, serializer: S) -> Result<S::Ok, S::Error> {
     serde_json::json!({"per_second": rate, "is_least": true}).serialize(serializer)
@@ -233,74 +249,97 @@ fn sort_key(lock: &LockTracker, incident: Option<IncidentKind>, sort: &str) -> [
 }
 
 impl<'r> LockRow<'r> {
-    /// Lists at most `max` holders, and as many waiters.
-    fn new(name: &'r str, lock: &LockTracker, trouble: Option<IncidentKind>, max: usize) -> Self {
-        let is_cooldown = |claim: &&TrackedClaim| claim.info.state == ClaimState::Cooldown;
-        let bars = |role, claims: &[TrackedClaim]| {
-            let active = claims.iter().filter(|claim| !is_cooldown(claim));
-            active
-                .chain(claims.iter().filter(is_cooldown))
-                .take(max)
-                .map(|claim| ClaimBar::new(role, claim))
-                .collect()
-        };
+    /// Describes a lock or a pool. Lists at most `max` holders, and as many waiters.
+    fn of_name(records: &Records, name: &'r str, lock: &LockTracker, max: usize) -> Self {
+        if !is_pool(name, lock, &records.tracker, &records.history) {
+            return LockRow::new(name, lock, lock.holds.iter().collect(), max);
+        }
 
+        let members = taken_members(&records.tracker, name);
+        let holds = members.iter().flat_map(|(_, member)| &member.holds);
+        let rate = members.iter().map(|(_, member)| member.rate);
+        LockRow {
+            is_pool: true,
+            hand_offs: rate.fold(0.0, |sum, rate| sum + rate),
+            ..LockRow::new(name, lock, holds.collect(), max)
+        }
+    }
+
+    fn new(name: &'r str, lock: &LockTracker, holds: Vec<&TrackedClaim>, max: usize) -> Self {
+        let permits = holds.iter().map(|hold| hold.info.permits.unwrap_or(1));
+        let permits_held = permits.sum();
+        let (cooldowns, active): (Vec<_>, Vec<_>) = holds
+            .into_iter()
+            .partition(|hold| hold.info.state == ClaimState::Cooldown);
+
+        let holders = active.iter().chain(&cooldowns).take(max);
+        let waiters = lock.waits.iter().take(max);
         LockRow {
             name,
-            holders: bars(ClaimRole::Holds, &lock.holds),
-            held: lock.holds.len(),
-            in_cooldown: lock.cooldowns(),
-            waiters: bars(ClaimRole::Waits, &lock.waits),
+            holders: Vec::from_iter(holders.map(|hold| ClaimBar::new(ClaimRole::Holds, hold))),
+            held: active.len() + cooldowns.len(),
+            in_cooldown: cooldowns.len(),
+            waiters: Vec::from_iter(waiters.map(|wait| ClaimBar::new(ClaimRole::Waits, wait))),
             waiting: lock.waiter_count(),
             overloaded: lock.is_overloaded(),
             hand_offs: lock.rate,
             lost: lock.losses,
             permits: lock.permits,
+            is_pool: false,
             pool_size: lock.pool_size,
-            permits_held: lock
-                .holds
-                .iter()
-                .map(|hold| hold.info.permits.unwrap_or(1))
-                .sum(),
-            trouble,
+            permits_held,
+            trouble: None,
         }
     }
 }
 
 impl<'r> LockPage<'r> {
-    /// Returns the view of one lock in the store at `url`. It may be free.
+    /// Returns the view of one lock or pool in the store at `url`. It may be free.
     pub fn new(records: &'r Records, resource: &'r ResourceName, url: &Url) -> LockPage<'r> {
         let name = resource.as_str();
         let free = LockTracker::default();
         let lock = records.tracker.lock(resource).unwrap_or(&free);
-        let sorted = records.incidents.sorted();
-        let cycles = records.deadlocks.cycles.iter().map(Vec::as_slice);
-        let members = records
-            .tracker
-            .members(name)
-            .filter(|_| lock.holds.is_empty());
-        let members = sorted_by(members.collect(), |&(member, _)| ([0; 2], member.as_str()));
-        let member_row =
-            |(member, lock): (&'r ResourceName, _)| LockRow::new(member.as_str(), lock, None, 1);
+        let row = LockRow::of_name(records, name, lock, MAX_CLAIMS);
+        let is_pool = row.is_pool;
+        let is_own = |other: &str| other == name || is_pool && is_member(other, name);
 
+        let mut members = Vec::new();
+        if lock.holds.is_empty() {
+            let taken = taken_members(&records.tracker, name).into_iter();
+            members.extend(
+                taken.take(MAX_CLAIMS).map(|(member, lock)| {
+                    LockRow::new(member, lock, lock.holds.iter().collect(), 1)
+                }),
+            );
+        }
+
+        let mut past: Vec<&ClaimBar> = records.history.bars(name).collect();
+        if is_pool {
+            let locks = records.history.locks.iter();
+            let of_members = locks.filter(|(member, _)| is_member(member, name));
+            past.extend(of_members.flat_map(|(_, bars)| bars));
+            past = sorted_by(past, |&bar| {
+                let claim = bar.claim.as_deref().unwrap_or_default();
+                ([u64::MAX - bar.to.unwrap_or_default(), 0], claim)
+            });
+        }
+
+        let incidents = records.incidents.sorted().into_iter();
+        let cycles = records.deadlocks.cycles.iter().map(Vec::as_slice);
         LockPage {
-            row: LockRow::new(name, lock, None, MAX_CLAIMS),
-            members: members
-                .into_iter()
-                .take(MAX_CLAIMS)
-                .map(member_row)
-                .collect(),
-            past: records.history.bars(name).collect(),
-            holds: records.history.stats(name, ClaimRole::Holds),
-            waits: records.history.stats(name, ClaimRole::Waits),
+            row,
+            members,
+            past_losses: past.iter().filter(|bar| bar.is_loss()).count(),
+            holds: DurationStats::of(past.iter().copied(), ClaimRole::Holds),
+            waits: DurationStats::of(past.iter().copied(), ClaimRole::Waits),
+            past: past.into_iter().take(MAX_PAST_CLAIMS).collect(),
             reported: lock.reported.clone(),
             complete_since: records.history.complete_since,
-            troubles: sorted
-                .into_iter()
-                .filter(|incident| incident.name == name)
+            troubles: incidents
+                .filter(|incident| is_own(&incident.name))
                 .collect(),
             deadlocks: cycles
-                .filter(|cycle| cycle.iter().any(|step| step.name == name))
+                .filter(|cycle| cycle.iter().any(|step| is_own(&step.name)))
                 .collect(),
             release: release_command(url, name),
         }
@@ -319,6 +358,8 @@ fn release_command(url: &Url, name: &str) -> String {
 /// The state of the store, which is part of every streamed event.
 #[derive(Debug, Serialize)]
 pub struct StoreView<'r> {
+    /// Its kind and its address.
+    title: String,
     /// The server's clock. Times are Unix milliseconds.
     now: u64,
     /// When the last successful poll finished, and how long it took.
@@ -332,14 +373,19 @@ pub struct StoreView<'r> {
     why: Option<&'r str>,
     /// The start and the end of the latest past outages.
     outages: Vec<[u64; 2]>,
+    /// Since when holders have been restoring their locks.
+    recovering_since: Option<u64>,
 }
 
 impl<'r> StoreView<'r> {
     /// Returns the state at `now`.
-    pub fn new(records: &'r Records, now: Duration) -> StoreView<'r> {
+    pub fn new(records: &'r Records, title: String, now: Duration) -> StoreView<'r> {
+        let recovery = records.tracker.recovery().filter(|it| !it.is_over);
         let last = records.last_poll;
         StoreView {
+            title,
             now: millis(now),
+            recovering_since: recovery.map(|recovery| millis(recovery.began)),
             seen: last.map(|(time, _)| millis(time.received)),
             took: last.map(|(time, _)| millis(time.received.saturating_sub(time.requested))),
             round_trip: last.map(|(_, rtt)| (rtt.as_secs_f64() * 10_000.0).round() / 10.0),

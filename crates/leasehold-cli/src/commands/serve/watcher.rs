@@ -142,12 +142,16 @@ impl Watcher {
             let mut changes = election.changes();
             while changes.next().await.is_ok() {
                 let requested = self.clock.now();
-                if let Ok(lock) = client.inspect(resource.as_str()).await {
-                    let time = PollTime {
-                        requested,
-                        received: self.clock.now(),
-                    };
-                    self.records().update_lock(time, &lock);
+                let lock = client.inspect(resource.as_str()).await;
+                let time = PollTime {
+                    requested,
+                    received: self.clock.now(),
+                };
+
+                if let Ok(lock) = lock
+                    && let Ok(generation) = client.generation().await
+                {
+                    self.records().update_lock(time, &lock, &generation);
                     self.notify_pages();
                 }
 
@@ -205,7 +209,9 @@ impl Watcher {
             self.records().progress = Some(on_progress);
             self.notify_pages();
         };
-        let snapshot = poll_store(&self.monitor.client()?, || self.clock.now(), on_progress).await;
+        let client = self.monitor.client()?;
+        let expected = self.records().tracker.locks_to_inspect();
+        let snapshot = poll_store(&client, &expected, || self.clock.now(), on_progress).await;
         let mut snapshot = snapshot.map_err(|error| Fault::from(error).message)?;
 
         snapshot

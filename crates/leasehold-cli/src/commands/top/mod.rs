@@ -16,6 +16,7 @@ use crate::output::exit::{self, Code};
 use crate::output::fault::{Fault, os_fault};
 use crate::output::stderr::printable;
 use crate::store::Store;
+use leasehold::ResourceName;
 use model::{KeyEffect, Model};
 use poller::{Poller, PollerConfig};
 use ratatui::crossterm::event;
@@ -24,6 +25,7 @@ use std::io::{self, IsTerminal};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
+use tokio::sync::watch;
 use view::ScreenContext;
 
 /// How long to wait for the first poll, so that its error can be printed on the normal screen.
@@ -73,10 +75,12 @@ pub fn top(args: Top) -> Result<Code, Fault> {
         colours: std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()),
     };
 
+    let expected = watch::Sender::default();
     let config = PollerConfig {
         store,
         interval: args.every,
         start,
+        expected: expected.subscribe(),
         sender: sender.clone(),
     };
     let poller = Poller::start(config).map_err(os_fault)?;
@@ -86,6 +90,7 @@ pub fn top(args: Top) -> Result<Code, Fault> {
         context,
         start,
         poller,
+        expected,
     };
 
     let result = app.run(&events, sender);
@@ -118,6 +123,8 @@ struct App {
     context: ScreenContext,
     start: Instant,
     poller: Poller,
+    /// See [`PollerConfig::expected`].
+    expected: watch::Sender<Vec<ResourceName>>,
 }
 
 impl App {
@@ -166,7 +173,11 @@ impl App {
             // A poll that began before the pause is ignored.
             Event::Polled(_) | Event::Failed(..) if self.model.is_paused => {}
             Event::Listing(progress) => self.model.health.progress = Some(progress),
-            Event::Polled(snapshot) => self.model.update(snapshot),
+            Event::Polled(snapshot) => {
+                self.model.update(snapshot);
+                self.expected
+                    .send_replace(self.model.tracker.locks_to_inspect());
+            }
             Event::Failed(requested, reason) => self.model.on_failure(requested, reason),
             Event::Fatal(fault) => return Some(Err(fault)),
             Event::TerminalGone(error) => return Some(Err(terminal_gone(error))),

@@ -122,6 +122,12 @@ impl Model {
             ..StoreHealth::default()
         };
 
+        // The tracker also has the claims that the store lacks until they are restored.
+        if self.tracker.is_recovering() {
+            let in_use = self.tracker.locks().filter(|(_, lock)| !lock.is_free());
+            snapshot.locks = Vec::from_iter(in_use.map(|(name, lock)| lock.to_inspection(name)));
+        }
+
         if let Pane::Lock(shown) = &mut self.pane {
             let current = snapshot
                 .locks

@@ -6,7 +6,7 @@ use crate::os::new_runtime;
 use crate::output::fault::Fault;
 use crate::store::Store;
 use crate::store::client::disconnect;
-use leasehold::{Client, Error, ErrorKind};
+use leasehold::{Client, Error, ErrorKind, ResourceName};
 use std::io;
 use std::sync::mpsc::Sender;
 use std::thread;
@@ -27,6 +27,8 @@ pub struct PollerConfig {
     pub interval: Duration,
     /// The instant from which all reported times are measured.
     pub start: Instant,
+    /// The locks that a poll inspects if its listing lacks them.
+    pub expected: watch::Receiver<Vec<ResourceName>>,
     /// Receives the results.
     pub sender: Sender<Event>,
 }
@@ -159,8 +161,10 @@ async fn poll_once(config: &PollerConfig, client: &mut Option<Client>) -> Result
         None => client.insert(config.store.connect_read_only().await?),
     };
 
+    let expected = config.expected.borrow().clone();
     poll_store(
         client,
+        &expected,
         || config.start.elapsed(),
         |listing| drop(config.sender.send(Event::Listing(listing))),
     )

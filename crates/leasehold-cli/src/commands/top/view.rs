@@ -210,6 +210,10 @@ fn alert_line(model: &Model, context: &ScreenContext) -> Option<(String, TextKin
     let text = match (last_poll, model.health.progress) {
         (Some(_), _) if model.is_paused => format!("paused{note}; p resumes"),
         (_, Some((read, total @ 1..))) => format!("listing the locks: {read} of {total}{note}"),
+        _ if let Some(recovery) = model.tracker.recovery().filter(|it| !it.is_over) => {
+            let summary = recovery.summary().map(|text| format!(": {text}"));
+            format!("a recovery is under way{}", summary.unwrap_or_default())
+        }
         (None, _) => "waiting for the store …".into(),
         (_, Some(_)) => format!("listing the locks …{note}"),
         (Some(time), None) if age(time.received) > MAX_LIVE_AGE => {

@@ -9,7 +9,9 @@ mod losses;
 mod navigation;
 mod outage;
 mod overload;
+mod pools;
 mod proxy;
+mod recoveries;
 mod release;
 mod slow_store;
 
@@ -215,34 +217,6 @@ fn names_and_labels_are_escaped() {
     holders.into_iter().for_each(terminate);
 }
 
-#[test]
-fn pool_shows_its_waiters_and_its_members() {
-    let env = TestEnv::new();
-    let serve = env.serve(&[]);
-    let holder = env.run("holder", "gpu:0");
-    env.wait_until_held("holder");
-    let any = ["run", "gpu", "--any", "0..0", "--label", "training"];
-    let _waiter = env.start("waiter", &[&any[..], &["--", "true"]].concat());
-
-    let mut browser = open_dashboard(&env, &serve);
-    browser.expect(&["gpu Pool of 1 Waiting"]);
-    browser.open(&format!("http://{}/#lock=gpu", serve.address));
-
-    browser.expect_in("#claims", &["Waiting #1", "training"]);
-    browser.expect_in("#members", &["gpu:0", "Held"]);
-    let metrics = "fetch('/metrics').then((response) => response.text())";
-    let blocked = r#"leasehold_resource_blocked_waiters{resource="gpu"} 1"#;
-    assert!(
-        browser
-            .evaluate(metrics)
-            .as_str()
-            .unwrap()
-            .contains(blocked)
-    );
-    assert_eq!(browser.errors, Vec::<String>::new());
-    terminate(holder);
-}
-
 #[cfg(target_os = "linux")]
 #[test]
 fn nested_runs_that_exhaust_a_pool_are_a_deadlock() {
@@ -397,6 +371,21 @@ fn dashboard_reconnects_after_serve_restarts() {
     terminate(holder);
     restarted.signal("TERM");
     assert_eq!(restarted.wait().code(), Some(0));
+}
+
+#[test]
+fn dashboard_names_the_new_store_after_serve_restarts() {
+    let env = TestEnv::new();
+    let mut serve = env.serve(&[]);
+    let mut browser = open_dashboard(&env, &serve);
+    browser.expect_in("#store", &["Redis at"]);
+
+    serve.stop("TERM");
+    let address = serve.address.to_string();
+    let restarted = env.dir.start("again", &["serve", "--listen", &address]);
+
+    browser.expect_in("header", &["the lock file at", "Live"]);
+    terminate(restarted);
 }
 
 #[test]

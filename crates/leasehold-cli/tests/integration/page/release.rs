@@ -7,7 +7,7 @@ use crate::support::verify::{start_cluster, start_redlock};
 use crate::support::{TestDir, code};
 use leasehold_testkit::postgres::PostgresServer;
 use leasehold_testkit::redis::RedisServer;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::fs;
 
 /// Opens the page of the lock `thumbs`, with the permission to force-release it.
@@ -135,6 +135,70 @@ fn detached_hold_gets_event_and_warning_on_sqlite() {
     browser.expect_in("#cancel", &["Close"]);
     browser.enter("");
     browser.wait_until("document.activeElement.id === 'name'");
+}
+
+const IS_OPEN: &str = "document.getElementById('confirm').open";
+
+#[test]
+fn request_under_way_cannot_be_cancelled_and_names_its_lock() {
+    let dir = TestDir::new();
+    let server = RedisServer::start();
+    let url = server.url();
+    for name in ["thumbs", "videos"] {
+        assert_eq!(
+            code(&dir.output(&["acquire", name, "--url", &url, "--ttl", "1h"])),
+            0
+        );
+    }
+    let (_serve, mut browser) = open_lock(&dir, &url);
+    open_dialog(&mut browser);
+    // A paused Redis would delay the response too, but only until the server's timeout.
+    browser.evaluate(
+        "{ const real = fetch; const gate = Promise.withResolvers(); window.respond = gate.resolve;
+           window.fetch = (url, options) => real(url, options).then((response) =>
+             options.method === 'POST' ? gate.promise.then(() => response) : response) }",
+    );
+
+    browser.enter("Ann");
+    browser.expect_in(
+        "#answer",
+        &["Force-releasing thumbs", "cannot be cancelled"],
+    );
+    browser.evaluate("document.getElementById('cancel').click()");
+    for kind in ["keyDown", "keyUp"].repeat(2) {
+        let escape = json!({"type": kind, "key": "Escape", "windowsVirtualKeyCode": 27});
+        browser.call("Input.dispatchKeyEvent", escape);
+    }
+    browser.evaluate("location.hash = 'lock=videos'");
+    browser.expect_in("#name", &["videos"]);
+
+    assert_eq!(browser.evaluate(IS_OPEN), true);
+    browser.evaluate("respond()");
+    browser.expect_in("#confirm", &["Force-release thumbs?", "thumbs: revoked"]);
+    browser.evaluate("document.getElementById('cancel').click()");
+    open_dialog(&mut browser);
+    browser.expect_in("#confirm-title", &["videos"]);
+    assert_eq!(
+        browser.evaluate("document.getElementById('answer').textContent"),
+        ""
+    );
+    assert_eq!(browser.errors, Vec::<String>::new());
+}
+
+#[test]
+fn back_closes_the_dialog() {
+    let dir = TestDir::new();
+    assert_eq!(code(&dir.output(&["acquire", "thumbs", "--ttl", "1h"])), 0);
+    let (_serve, mut browser) = open_lock(&dir, &dir.url());
+    browser.evaluate("location.hash = ''");
+    browser.expect(&["Last hour"]);
+    browser.evaluate("location.hash = 'lock=thumbs'");
+    open_dialog(&mut browser);
+
+    browser.evaluate("history.back()");
+
+    browser.expect(&["Last hour"]);
+    assert_eq!(browser.evaluate(IS_OPEN), false);
 }
 
 #[test]

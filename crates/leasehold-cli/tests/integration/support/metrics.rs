@@ -3,7 +3,7 @@
 use super::{Process, TestDir, wait_for};
 use prometheus_parse::{Sample, Scrape, Value};
 use std::collections::HashSet;
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 use std::time::Duration;
@@ -116,6 +116,22 @@ impl ServeProcess {
             head: head.into(),
             body: body.into(),
         }
+    }
+
+    /// Returns the first event of the dashboard's stream for this query.
+    pub fn event(&self, query: &str) -> serde_json::Value {
+        let mut socket = TcpStream::connect(self.address).unwrap();
+        socket.set_read_timeout(Some(super::STEP_TIMEOUT)).unwrap();
+        let host = self.address;
+        write!(
+            socket,
+            "GET /events?{query} HTTP/1.1\r\nHost: {host}\r\n\r\n"
+        )
+        .unwrap();
+
+        let mut lines = BufReader::new(socket).lines().map(Result::unwrap);
+        let event = lines.find(|line| line.starts_with("data: ")).unwrap();
+        serde_json::from_str(&event["data: ".len()..]).unwrap()
     }
 
     pub fn metrics(&self) -> Metrics {

@@ -140,3 +140,34 @@ fn quit_works_while_store_is_unresponsive() {
     terminal.press("q");
     assert_eq!(terminal.wait().code(), Some(0));
 }
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs a server")]
+fn flush_keeps_the_rows_until_its_recovery_is_over() {
+    let dir = TestDir::new();
+    let server = Server::start(&dir, &[]);
+    let url = server.plain_url();
+    let job = dir.start(
+        "job",
+        &[
+            "run", "job", "--url", &url, "--ttl", "5m", "--", "sleep", "300",
+        ],
+    );
+    assert_eq!(
+        code(&dir.output(&["acquire", "deploy", "--url", &url, "--ttl", "1h"])),
+        0
+    );
+    let terminal = Terminal::start(with_url(&url, top(&dir)));
+    terminal.expect_text("2 held");
+
+    job.signal("STOP");
+    server.query("FLUSHALL");
+
+    terminal.expect("the recovery", |text| {
+        text.contains("a recovery is under way") && row_names(text) == ["deploy", "job"]
+    });
+    job.signal("CONT");
+    terminal.expect("its end", |text| {
+        text.contains("1 lost or revoked") && row_names(text) == ["job"]
+    });
+}

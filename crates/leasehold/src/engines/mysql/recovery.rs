@@ -90,6 +90,13 @@ impl RecoverableDatabase for MysqlOpener {
         identity.is_ok_and(|identity| self.claims.recovery.is_other_server(&identity))
     }
 
+    /// Compares only the ID, since each reading of the start time counts towards its next step.
+    async fn differs_from(&self, session: &Session, identity: &str) -> Result<bool, Error> {
+        let read = "SELECT CONCAT(@@global.server_id)".to_owned();
+        let id: String = column(&only_row(query(session, vec![read]).await?)?, 0)?;
+        Ok(identity.split(' ').next() != Some(&id))
+    }
+
     async fn raise_counter_above(&self, session: &Session, token: u64) -> Result<(), Error> {
         // The counter never falls, so a lower version has no effect.
         let name = floor_name();

@@ -78,6 +78,15 @@ impl RecoverableDatabase for PgOpener {
         identity.is_some() && identity != old.identity
     }
 
+    async fn differs_from(&self, session: &Session, identity: &str) -> Result<bool, Error> {
+        match query_row(session, sql::IDENTITY).await {
+            Ok(row) => Ok(identity_of(&row)?.is_some_and(|own| row_identity(&own) != identity)),
+            Err(error) if error.kind() == ErrorKind::Unavailable => Err(error),
+            // This user may not see the timeline.
+            Err(_) => Ok(false),
+        }
+    }
+
     fn is_pooled(&self) -> bool {
         !self.is_direct.load(Ordering::Acquire)
     }

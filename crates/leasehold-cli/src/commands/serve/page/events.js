@@ -17,6 +17,7 @@ const KINDS = /** @type {const} */ ({
   deadlock: ["Deadlock", "red"],
   deadlock_victim: ["Deadlock ended", "red"],
   replica_stall: ["Silent replica", "red"],
+  recovery: ["Recovery", "amber"],
   lost: ["Lost", "red"],
   crashed: ["Lost", "red"],
   revoked: ["Revoked", "violet"],
@@ -62,7 +63,7 @@ function periodText(from, to) {
 
 /** @param {Trouble} trouble */
 function when({ kind, from, to, is_now: isNow }) {
-  return make("time", isNow ? `since ${clock(from)}` : ENDINGS.includes(kind) ? periodText(from, to) : clock(to));
+  return make("time", isNow ? `since ${clock(from)}` : ENDINGS.includes(kind) || kind === "recovery" ? periodText(from, to) : clock(to));
 }
 
 /** @param {Trouble} trouble */
@@ -73,6 +74,8 @@ export function eventItem(trouble) {
     const length = make("b", trouble.is_now ? "Store down for " : `Store was down for ${span(trouble.to - trouble.from)}`);
     if (trouble.is_now) length.append(ticking("down", trouble.from));
     subject.append(length);
+  } else if (trouble.kind === "recovery") {
+    subject.append(make("b", trouble.is_now ? "Under way" : "Completed"));
   } else {
     subject.append(trouble.kind === "replica_stall" ? make("b", "No grants") : lockLink(trouble.name));
     if (trouble.times > 1) subject.append(make("span", ` · ${count(trouble.times)} times`, "soft"));

@@ -9,7 +9,7 @@ import { atMost, badge, cell, count, find, lockKind, lockLink, make, permits, pr
  * @typedef {{name: string, holders: Bar[], held: number, in_cooldown: number, waiters: Bar[], past: Bar[], holds: Usual | null, waits: Usual | null,
  *   reported: {holds: number, held_us: number, waited_us: number}, complete_since: [number, number], waiting: number, overloaded: boolean,
  *   hand_offs: import("./show.js").Rate, lost: number, permits: number | null, permits_held: number,
- *   pool_size: number | null, members: {name: string, holders: Bar[]}[],
+ *   is_pool: boolean, pool_size: number | null, past_losses: number, members: {name: string, holders: Bar[]}[],
  *   troubles: import("./events.js").Trouble[], deadlocks: import("./events.js").Cycle[], release: string}} LockPage
  */
 
@@ -37,7 +37,7 @@ function timeTile(what, polled, { holds, held_us: held, waited_us: waited }) {
  */
 function vacancy(view, moment) {
   if (moment === null) return { label: "Unknown", text: "The state of the lock is unknown until the store responds." };
-  if (view.pool_size !== null) return { label: `Pool of ${count(view.pool_size)}`, text: "" };
+  if (view.is_pool) return { label: "Free", text: `No client waits for a member ${moment}.` };
   const isSeen = view.waiting + view.past.length + view.troubles.length + view.reported.holds > 0;
   if (!isSeen) return { label: "Not seen", text: `No lock has exactly this name ${moment}, or in the history.` };
   return { label: "Free", text: `The lock has no holder ${moment}.` };
@@ -67,9 +67,9 @@ export function showLock(view, moment) {
   const heading = find("name", HTMLElement);
   update(heading, [new Text(printable(view.name))]);
   const vacant = vacancy(view, moment);
-  update(find("badges", HTMLElement), view.holders.length ? [stateBadge(view.holders[0]), ...lockKind(view)] : [badge(vacant.label, "gray")]);
-  const revoked = view.holders.filter((bar) => bar.state === "revoked").length;
-  const losses = revoked + view.past.filter((bar) => bar.end === "lost" || bar.end === "revoked").length;
+  const state = view.holders.length ? stateBadge(view.holders[0]) : badge(vacant.label, "gray");
+  update(find("badges", HTMLElement), view.holders.length || view.is_pool ? [state, ...lockKind(view)] : [state]);
+  const losses = view.past_losses + view.holders.filter((bar) => bar.state === "revoked").length;
   const known = (/** @type {string} */ figure) => (moment === null ? "–" : figure);
   const when = moment ?? "unknown";
   update(find("figures", HTMLElement), [
@@ -84,12 +84,15 @@ export function showLock(view, moment) {
   update(find("own-deadlocks", HTMLElement), view.deadlocks.map(deadlockCard));
   update(find("own-events", HTMLElement), view.troubles.map(eventItem));
   find("own-events-card", HTMLElement).hidden = view.troubles.length === 0;
-  const claims = [...view.holders, ...view.waiters].map((bar, at) => {
+  // The holders of a pool are listed with its members, and each is force-released on its member's page.
+  const holders = view.is_pool ? [] : view.holders;
+  update(find("claims-title", HTMLElement), [new Text(view.is_pool ? "Waiters" : "Holders and waiters")]);
+  const claims = [...holders, ...view.waiters].map((bar, at) => {
     const row = make("tr");
     const who = process(bar);
     who.append(tasksText(bar));
     row.append(
-      cell("", bar.role === "holds" ? stateBadge(bar) : badge(`Waiting #${at - view.holders.length + 1}`, "amber")),
+      cell("", bar.role === "holds" ? stateBadge(bar) : badge(`Waiting #${at - holders.length + 1}`, "amber")),
       cell("", who),
       cell("For", ticking("since", bar.from), "number"),
       cell("Lease left", bar.role === "holds" ? ticking("until", bar.to) : "", "number"),
@@ -108,8 +111,8 @@ export function showLock(view, moment) {
   if (body) update(body, claims);
   // `take` is the force-release button, and `shell` shows the command that does the same.
   const take = find("take", HTMLButtonElement);
-  if (view.holders.length === 0 && document.activeElement === take) heading.focus({ preventScroll: true });
-  take.classList.toggle("needless", view.holders.length === 0);
-  find("shell", HTMLElement).hidden = view.holders.length === 0;
+  if (holders.length === 0 && document.activeElement === take) heading.focus({ preventScroll: true });
+  take.classList.toggle("needless", holders.length === 0);
+  find("shell", HTMLElement).hidden = holders.length === 0;
   update(find("command", HTMLElement), [new Text(view.release)]);
 }

@@ -237,7 +237,8 @@ impl PageStream {
 
     fn render(&self) -> (String, String) {
         let records = self.server.watcher.records();
-        let store = json_text(&StoreView::new(&records, self.server.watcher.clock.now()));
+        let now = self.server.watcher.clock.now();
+        let store = json_text(&StoreView::new(&records, self.server.store.title(), now));
         let view = match &self.view {
             PageView::Overview(query) => json_text(&Overview::new(&records, query)),
             PageView::Lock(resource) => {
@@ -277,10 +278,9 @@ async fn findings(server: &ServerState, request: &Parts) -> Result<Response, Rej
         .into_response())
 }
 
-/// The store's name, the rules of this server, and the findings of `leasehold doctor`.
+/// The rules of this server, and the findings of `leasehold doctor`.
 #[derive(Debug, Serialize)]
 struct DoctorReport {
-    title: String,
     allows_release: bool,
     findings: Vec<Finding>,
     error: Option<String>,
@@ -304,10 +304,8 @@ impl ServerState {
         };
 
         findings.retain(|finding| finding.severity > Severity::Ok);
-        let title = self.store.title();
         let allows_release = self.auth.allows_release;
         DoctorReport {
-            title,
             allows_release,
             findings,
             error,

@@ -7,7 +7,7 @@ import { badge, cell, count, find, lockKind, lockLink, make, printable, process,
 /** @typedef {import("./show.js").Rate} Rate */
 /**
  * @typedef {{name: string, holders: Bar[], held: number, in_cooldown: number, waiters: Bar[], waiting: number, overloaded: boolean, hand_offs: Rate,
- *   permits: number | null, pool_size: number | null, permits_held: number, trouble: import("./events.js").Kind | null}} Row
+ *   permits: number | null, is_pool: boolean, pool_size: number | null, permits_held: number, trouble: import("./events.js").Kind | null}} Row
  */
 /**
  * @typedef {{locks: number, held: number, in_cooldown: number, waiting: number, overloaded: boolean, hand_offs: Rate, hottest: string | null, lost_last_hour: number, matching: number,
@@ -91,7 +91,7 @@ function lockRow(view) {
   const holder = cell("", first && holders ? process(first) : "");
   if (first && !holders) holder.append(make("span", `last: ${processText(first)}`, "soft"));
   if (holders > 1) holder.append(make("span", ` +${count(holders - 1)}`, "soft"));
-  const state = cell("", first || view.pool_size === null ? stateBadge(first) : badge("Waiting", "amber"), "badges");
+  const state = cell("", first || !view.is_pool || !view.waiting ? stateBadge(first) : badge("Waiting", "amber"), "badges");
   if (view.trouble) state.append(" ", problemBadge(view.trouble));
   const waiters = cell("Waiters", view.waiting || view.overloaded ? waiterCount(view) : "", "number");
   const waiting = [...view.holders.filter((bar) => bar.waiting_tasks), ...view.waiters];

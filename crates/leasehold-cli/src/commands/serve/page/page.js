@@ -8,7 +8,7 @@ import { drawChart } from "./chart.js";
 import { showLock } from "./lock.js";
 import { enterView, expectMoreRows, keepValue, leaveView } from "./navigation.js";
 import { showOverview, showTiles } from "./overview.js";
-import { confirmRelease } from "./release.js";
+import { confirmRelease, dismissRelease } from "./release.js";
 import { badge, clock, count, find, make, printable, span, tick, update, waiterCount } from "./show.js";
 import { Refused, Stream, hasToken, keepToken, request } from "./stream.js";
 import { drawTimeline } from "./timeline.js";
@@ -17,11 +17,11 @@ import { drawTimeline } from "./timeline.js";
 /** @typedef {import("./lock.js").LockPage} LockPage */
 /** @typedef {import("./chart.js").Sample} Sample */
 /**
- * @typedef {{now: number, seen: number | null, took: number | null, round_trip: number | null, down_since: number | null,
- *   why: string | null, progress: [number, number] | null, outages: [number, number][]}} Store
+ * @typedef {{title: string, now: number, seen: number | null, took: number | null, round_trip: number | null, down_since: number | null,
+ *   why: string | null, progress: [number, number] | null, outages: [number, number][], recovering_since: number | null}} Store
  */
 /**
- * @typedef {{title: string, allows_release: boolean, error: string | null,
+ * @typedef {{allows_release: boolean, error: string | null,
  *   findings: {id: string, severity: string, title: string, seen: string, means: string | null, do: string | null}[]}} Checked
  */
 
@@ -39,6 +39,7 @@ const MAX_LIVE_AGE = 5000;
 const all = find("all", HTMLElement);
 const one = find("one", HTMLElement);
 const alarm = find("alarm", HTMLElement);
+const recovery = find("recovery", HTMLElement);
 const login = find("login", HTMLFormElement);
 const search = find("search", HTMLInputElement);
 const sort = find("sort", HTMLSelectElement);
@@ -89,7 +90,14 @@ function receive(text) {
   // interval.
   const isBack = store?.down_since && !event.store.down_since;
   if (store?.seen && event.store.seen && event.store.seen > store.seen && !isBack) interval = event.store.seen - store.seen;
+  // `serve` may have been restarted with another store or other options.
+  const isReconnected = store && (error !== "" || event.store.title !== store.title);
+  if (store && event.store.title !== store.title) {
+    dismissRelease();
+    samples = [];
+  }
   store = event.store;
+  update(find("store", HTMLElement), [new Text(printable(store.title))]);
   samples = event.samples ?? samples;
   ahead = store.now - Date.now();
   heard = Date.now();
@@ -101,7 +109,7 @@ function receive(text) {
   const isSameMoment = moment() === drawnMoment;
   if (event.view) showView();
   // The last check may have found only that the store was down.
-  if (isBack) check().catch(() => {});
+  if (isBack || isReconnected) check().catch(() => {});
   // A busy lock has several events per second, and its timeline is costly. The timer redraws that.
   if (isSameLock && isSameMoment) showState();
   else refresh();
@@ -192,6 +200,10 @@ function showState() {
   }
   update(alarm, [new Text(text)]);
   alarm.hidden = !text;
+  const recoveringSince = text ? null : store?.recovering_since;
+  const notice = recoveringSince ? `A recovery has been under way since ${clock(recoveringSince)}: the store may have lost data, and holders are restoring their locks.` : "";
+  update(recovery, [new Text(notice)]);
+  recovery.hidden = !notice;
   for (const part of [all, one]) part.classList.toggle("old", text !== "" || !store?.seen);
   const fault = rejection ? "Not shown" : isOffline() ? "Disconnected" : text && "Store down";
   const status = find("state", HTMLElement);
@@ -223,7 +235,7 @@ function capitalize(text) {
  */
 function showTitle(fault) {
   const lost = view && !("release" in view) && view.lost_last_hour ? `${count(view.lost_last_hour)} lost or revoked` : "";
-  const problems = fault ? [fault] : [view?.deadlocks.length ? "Deadlock" : "", lost].filter(Boolean);
+  const problems = fault ? [fault] : [store?.recovering_since ? "Recovering" : "", view?.deadlocks.length ? "Deadlock" : "", lost].filter(Boolean);
   let figures = "";
   if (view && "release" in view) {
     const state = view.held > view.in_cooldown ? "held" : view.in_cooldown ? "in cooldown" : "free";
@@ -243,7 +255,6 @@ function showTitle(fault) {
 async function check() {
   /** @type {Checked} */
   const checked = await (await request("doctor")).json();
-  find("store", HTMLElement).textContent = printable(checked.title);
   find("take", HTMLButtonElement).hidden = !checked.allows_release;
   const [items, totals] = [/** @type {HTMLElement[]} */ ([]), /** @type {HTMLElement[]} */ ([])];
   for (const [severity, label, tone] of SEVERITIES) {
@@ -287,6 +298,7 @@ find("take", HTMLButtonElement).addEventListener("click", () => {
   if (view && "release" in view) confirmRelease(view);
 });
 addEventListener("hashchange", () => {
+  dismissRelease();
   leaveView();
   open();
 });

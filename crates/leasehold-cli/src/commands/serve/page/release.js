@@ -18,7 +18,7 @@ let name = "";
  * @type {string[]}
  */
 let holders = [];
-/** True while a request is in flight. Disabling the button instead would drop the keyboard's focus. */
+/** True while a request is in flight. The server cannot take it back, so the dialog then stays open. */
 let isPending = false;
 
 /**
@@ -48,38 +48,56 @@ export function confirmRelease(view) {
   person.focus();
 }
 
+/** Closes the dialog, unless its request is under way. */
+export function dismissRelease() {
+  if (!isPending) dialog.close();
+}
+
+/** @param {boolean} value */
+function setPending(value) {
+  isPending = value;
+  dialog.setAttribute("closedby", value ? "none" : "closerequest");
+  // `disabled` would drop the keyboard's focus.
+  for (const button of [cancel, go]) button.ariaDisabled = String(value);
+}
+
 async function release() {
   const typed = token.value.trim() || undefined;
-  isPending = true;
+  const lock = printable(name);
+  setPending(true);
+  answer.textContent = `Force-releasing ${lock}… This cannot be cancelled.`;
   try {
     const order = `name=${encodeURIComponent(name)}&by=${encodeURIComponent(person.value)}&now=${atOnce.checked}&holders=${holders}`;
     const done = await request(`release?${order}`, { method: "POST" }, typed);
     if (typed) keepToken(typed);
-    answer.textContent = await done.text();
+    answer.textContent = `${lock}: ${await done.text()}`;
     cancel.textContent = "Close";
     cancel.focus();
     go.hidden = true;
   } catch (error) {
-    answer.textContent = error instanceof Error ? error.message : String(error);
+    const reason = error instanceof Refused ? error.message : "no response from leasehold serve, so the holders may or may not be revoked";
+    answer.textContent = `${lock}: ${reason}`;
     if (error instanceof Refused && error.needsToken) {
       tokenField.hidden = false;
       token.value = "";
       token.focus();
     }
   } finally {
-    isPending = false;
+    setPending(false);
   }
 }
 
 atOnce.addEventListener("change", () => {
   find("danger", HTMLElement).hidden = !atOnce.checked;
 });
-cancel.addEventListener("click", () => dialog.close());
+cancel.addEventListener("click", dismissRelease);
 dialog.addEventListener("submit", (event) => {
   event.preventDefault();
   if (!isPending && !go.hidden) void release();
 });
 dialog.addEventListener("close", () => {
+  // Not every browser supports `closedby`.
+  if (isPending) return dialog.showModal();
   // The button that opened the dialog is gone once the lock is free.
   if (!find("take", HTMLButtonElement).offsetParent) find("name", HTMLElement).focus();
 });

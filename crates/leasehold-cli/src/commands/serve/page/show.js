@@ -7,7 +7,7 @@
  * @typedef {{role: "holds" | "waits", from: number, to?: number, end?: "released" | "lost" | "revoked" | "unknown" | "granted" | "gone",
  *   cause?: "expired" | "outage" | "data_loss" | "crashed" | "timed_out" | "terminated" | "reported",
  *   state: string, claim?: string, token?: string, permits?: number, host?: string, pid?: number, program?: string,
- *   label?: string, foreign?: string, is_overdue?: boolean, waiting_tasks?: number}} Bar
+ *   label?: string, foreign?: string, is_overdue?: boolean, restore?: "pending" | "failed", waiting_tasks?: number}} Bar
  */
 /** @typedef {{per_second: number, is_least: boolean}} Rate */
 /** @typedef {"blue" | "green" | "amber" | "red" | "violet" | "gray"} Tone */
@@ -198,15 +198,18 @@ export function badge(label, tone) {
 /** @param {Bar | undefined} holder */
 export function stateBadge(holder) {
   if (!holder) return badge("Free", "gray");
+  if (holder.restore) return holder.restore === "pending" ? badge("Recovering", "amber") : badge("Lost", "red");
   return badge(...(STATES[holder.state] ?? (holder.is_overdue ? ["Expiring", "amber"] : ["Held", "green"])));
 }
 
 /**
  * Returns the badges for the kind of a lock and its use: "5/5", "3 readers".
- * @param {{permits: number | null, pool_size: number | null, permits_held: number, held: number, in_cooldown: number}} lock
+ * @param {{permits: number | null, is_pool: boolean, pool_size: number | null, permits_held: number, held: number, in_cooldown: number}} lock
  */
-export function lockKind({ permits: all, pool_size: size, permits_held: taken, held, in_cooldown: inCooldown }) {
-  if (size !== null) return [badge(`Pool of ${count(size)}`, "gray")];
+export function lockKind({ permits: all, is_pool: isPool, pool_size: size, permits_held: taken, held, in_cooldown: inCooldown }) {
+  // Only a waiter shows that a name is a pool's, and how many members that has.
+  if (size === null && isPool) return [badge("Pool or prefix", "gray")];
+  if (size !== null) return [badge(`Pool of ${count(size)}`, "gray"), new Text(" "), badge(`${count(held)} taken`, held >= size ? "amber" : "blue")];
   if (all === null) return held ? [badge("Mutex", "gray")] : [];
   if (all < ALL_PERMITS) return [badge("Semaphore", "gray"), new Text(" "), badge(`${taken}/${all}`, taken >= all ? "amber" : "blue")];
   const holders = held - inCooldown;

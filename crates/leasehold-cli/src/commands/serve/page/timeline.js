@@ -13,13 +13,16 @@ const SHORTEST = 5000;
 /** For this many milliseconds after a hold, the server may yet learn that it was lost, so it is only shown as ended. */
 const UNSETTLED = 1000;
 
+/** For this many milliseconds after a wait, the server may yet see the member that a pool's waiter has got. */
+const UNSETTLED_WAIT = 2000;
+
 /** The label, the color and the explanation of each ending. */
 const ENDS = /** @type {const} */ ({
   released: ["Released", "gray", "It ended while its lease was valid and the store was healthy"],
   lost: ["Lost", "red", "It ended without a release"],
   revoked: ["Revoked", "violet", "An operator force-released it"],
   unknown: ["Unknown", "gray", "It was either released or lost between two polls"],
-  granted: ["Granted", "gray", ""],
+  granted: ["Granted", "gray", "The wait ended with a grant"],
   gone: ["Left queue", "gray", "It gave up, or held the lock only between two polls"],
 });
 
@@ -109,7 +112,8 @@ export function drawTimeline(bars, outages, now, [all, long]) {
 function outcome(bar, now) {
   const ending = bar.end;
   if (!ending) return [bar.role === "holds" ? stateBadge(bar) : badge("Waiting", "amber")];
-  if (ending === "released" && now - end(bar, now) < UNSETTLED) return [badge("Ended", "gray")];
+  const age = now - end(bar, now);
+  if ((ending === "released" && age < UNSETTLED) || (ending === "gone" && age < UNSETTLED_WAIT)) return [badge("Ended", "gray")];
   const [label, tone, meaning] = ENDS[ending];
   const mark = badge(label, tone);
   mark.title = meaning;

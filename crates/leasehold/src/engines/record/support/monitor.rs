@@ -48,6 +48,13 @@ pub(crate) trait RecoverableDatabase: BatchDatabase {
         session: &Self::Session,
     ) -> impl Future<Output = bool> + Send;
 
+    /// See [`RecoveryStore::differs_from`].
+    fn differs_from(
+        &self,
+        session: &Self::Session,
+        identity: &str,
+    ) -> impl Future<Output = Result<bool, Error>> + Send;
+
     /// See [`RecoveryStore::is_pooled`].
     fn is_pooled(&self) -> bool {
         false
@@ -83,6 +90,11 @@ impl<D: RecoverableDatabase> RecoveryStore for Arc<Batcher<D>> {
             return Ok(());
         }
         self.check(&*D::session(self.link()).await?).await
+    }
+
+    async fn differs_from(&self, identity: &str) -> Result<bool, Error> {
+        let session = D::session(self.polling_link()).await?;
+        self.database.differs_from(&session, identity).await
     }
 
     async fn raise_counter_above(&self, token: u64) -> Result<(), Error> {

@@ -57,7 +57,12 @@ struct SlotMap {
     /// By host and port.
     nodes: FxHashMap<String, Arc<Node>>,
     owners: SlotOwners<Arc<Node>>,
+    /// As of the last full reading, so it lacks the redirects since then.
+    slots_by_node: Vec<OwnedSlots>,
 }
+
+/// A primary, and the first and the last slot of each of its ranges.
+pub(crate) type OwnedSlots = (Arc<Node>, Vec<(u16, u16)>);
 
 /// A node's rejection of a request that another node could execute. It has executed nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,6 +147,7 @@ impl Cluster {
         let map = Mutex::new(SlotMap {
             nodes: FxHashMap::default(),
             owners: SlotOwners::new(),
+            slots_by_node: Vec::new(),
         });
 
         Arc::new(Cluster {
@@ -260,6 +266,10 @@ impl Cluster {
             }
         }
         primaries
+    }
+
+    pub(crate) fn slots_by_node(&self) -> Vec<OwnedSlots> {
+        self.map.locked().slots_by_node.clone()
     }
 
     pub(crate) fn missing_slots(&self) -> usize {
@@ -384,7 +394,7 @@ impl Cluster {
         let mut map = self.map.locked();
         let mut owners = SlotOwners::new();
 
-        let mut node_slots: Vec<(Arc<Node>, Vec<_>)> = Vec::new();
+        let mut node_slots: Vec<OwnedSlots> = Vec::new();
 
         for SlotRange { slots, host, port } in ranges {
             let (node, is_new) = self.add_node(&mut map, host.unwrap_or_default(), port);
@@ -400,9 +410,9 @@ impl Cluster {
             added.extend(is_new.then_some(node));
         }
 
-        for (node, ranges) in node_slots {
+        for (node, ranges) in &node_slots {
             if let Some(tracker) = &node.recovery
-                && let Some(keys) = node.target.space.node_recovery(&ranges)
+                && let Some(keys) = node.target.space.node_recovery(ranges)
             {
                 tracker.set_keys(keys);
             }
@@ -415,6 +425,7 @@ impl Cluster {
             .map(|(_, node)| node)
             .collect();
         map.owners = owners;
+        map.slots_by_node = node_slots;
         drop(map);
 
         // Closing fails their pending requests, whose callbacks lock the map.

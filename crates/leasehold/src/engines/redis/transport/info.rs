@@ -41,6 +41,10 @@ impl Info {
         self.fields.get(name).map(String::as_str)
     }
 
+    pub(crate) fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
+        (self.fields.iter()).map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
     pub(crate) fn number(&self, name: &str) -> Option<u64> {
         self.field(name)?.parse().ok()
     }
