@@ -352,6 +352,18 @@ def test_a_discarded_fence_is_rejected_with_any_arguments(
                 with rejected():
                     lock.held.fence(await session.connection())
                 with rejected():
+                    held.fence(connection or session)
+                for has_session in (False, True):
+                    with rejected():
+                        held.fence(session if has_session else connection)
+                with rejected():
+                    held.fence(*[each for each in (session, None) if each])
+                with rejected():
+                    (
+                        lock.held  # the method is on a later line
+                        .fence(session)
+                    )  # fmt: skip
+                with rejected():
                     held.fence("sqlite", connection.exec_driver_sql)
                 with rejected():
                     held.fence("sqlite", lambda sql: session.execute(text(sql)))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from dis import get_instructions, opname, stack_effect
+from dis import Instruction, get_instructions, opname
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR, CO_ITERABLE_COROUTINE
 from types import FrameType
 
@@ -63,21 +63,26 @@ def discards_result(frame: FrameType, method: str) -> bool:
 
 
 def _called_method(frame: FrameType) -> str | None:
-    """Return the name of the method that a frame is calling with positional arguments."""
-    earlier = [each for each in get_instructions(frame.f_code) if each.offset <= frame.f_lasti]
-    call = earlier.pop()
-    if call.opname != "CALL":
+    """Return the name of the method that a frame is calling."""
+    *earlier, call = (
+        each for each in get_instructions(frame.f_code) if each.offset <= frame.f_lasti
+    )
+    if not call.opname.startswith("CALL") or (start := _source_start(call)) is None:
         return None
 
-    # Go back over the instructions that have put the arguments on the stack.
-    arguments = 0
-    while earlier and arguments != call.arg:
-        instruction = earlier.pop()
-        arguments += stack_effect(instruction.opcode, instruction.arg)
+    # In the source, a call starts where its method's expression does. Its arguments start later.
+    for instruction in reversed(earlier):
+        if instruction.opname == "LOAD_ATTR" and _source_start(instruction) == start:
+            return str(instruction.argval)
+    return None
 
-    # The lowest bit says that the attribute is loaded to be called.
-    is_method = earlier and earlier[-1].opname == "LOAD_ATTR" and (earlier[-1].arg or 0) & 1
-    return earlier[-1].argval if is_method else None
+
+def _source_start(instruction: Instruction) -> tuple[int | None, int] | None:
+    """Return the line and the column, unless Python runs without columns."""
+    positions = instruction.positions
+    if positions is None or positions.col_offset is None:
+        return None
+    return positions.lineno, positions.col_offset
 
 
 def enclosing_block(frame: FrameType) -> FrameType:
