@@ -92,6 +92,19 @@ def test_a_dropped_client_leaves_its_connections_to_the_next(store: Store, agent
     assert connections <= store.connections()
 
 
+def test_a_closed_client_with_a_fallback_leaves_its_state_to_the_next(
+    store: Store, agent: str
+) -> None:
+    with leasehold_lock.connect(store.url, fallback="local-unsafe", agent=agent) as locks:
+        use(locks)
+    connections = store.connections()
+
+    time.sleep(0.5)
+
+    assert connections
+    assert connections <= store.connections()
+
+
 def test_a_client_for_each_request_rarely_reconnects(store: Store, agent: str) -> None:
     connections = set()
 

@@ -163,6 +163,7 @@ class Locks:
         """Close the connections. Those with a hold or a wait stay open until that is over.
 
         The agent then disconnects from the store, unless an equal client of this process uses it.
+        With a fallback, it does so after 10 s.
         """
         self._pool.close()
 

@@ -190,7 +190,11 @@ impl PooledClient {
     fn is_finished(&self) -> bool {
         // A request that has outlasted its session still refers to the link.
         let has_request = Rc::strong_count(&self.link) > 1;
-        self.link.has_said_goodbye.get() && !has_request && !self.link.has_unconfirmed_release.get()
+        let has_work = has_request || self.link.has_unconfirmed_release.get();
+
+        // While Redis hangs, each new client would wait for it before it uses its fallback.
+        let has_fallback = self.link.key().store.has_fallback();
+        self.link.has_said_goodbye.get() && !has_work && !has_fallback
     }
 }
 
