@@ -22,6 +22,8 @@ pub struct ProcessEntry {
     pub pid: i32,
     /// 0 if the parent is outside of this PID namespace.
     pub parent: i32,
+    /// The ID of its process group.
+    pub group: i32,
     /// The ID of its session.
     pub session: i32,
     /// The name that `ps` shows.
@@ -45,6 +47,7 @@ impl ProcessEntry {
         Some(ProcessEntry {
             pid,
             parent: fields.get(1)?.parse().ok()?,
+            group: fields.get(2)?.parse().ok()?,
             session: fields.get(3)?.parse().ok()?,
             name: head.split_once('(')?.1.to_owned(),
             started_at: fields.get(19)?.parse().ok()?,

@@ -163,6 +163,24 @@ fn subprocess_counts_if_a_subreaper_of_the_session_adopts_it() {
 
 #[test]
 #[cfg_attr(not(feature = "_servers"), ignore = "needs Python")]
+fn background_job_counts_under_a_subreaper_like_tini() {
+    let dir = TestDir::new();
+    // The subreaper adopts the job at once, and the agent has time to see that.
+    let holder = holder_script(
+        "",
+        &with_ttl(LONG_TTL_MS),
+        &format!("({LEFTOVER}); sleep 1"),
+    );
+    let in_new_group = "import os, sys; os.setpgrp(); os.execvp(sys.argv[1], sys.argv[1:])";
+    let script = format!(r#"python3 -c '{in_new_group}' sh -c "$1" "$0"; exec sleep 300"#);
+
+    let _supervisor = supervise(&dir, &script, &holder, true);
+
+    assert_kept_until_leftover_exits(&dir);
+}
+
+#[test]
+#[cfg_attr(not(feature = "_servers"), ignore = "needs Python")]
 fn other_worker_and_replacement_under_a_subreaper_do_not_count() {
     let dir = TestDir::new();
     let holder = holder_script(WAIT_FOR_GO, &with_ttl(LONG_TTL_MS), "");

@@ -186,6 +186,11 @@ impl Orphans<'_> {
             Some(true) if !is_in_session => Some(process.started_before()),
             _ if !is_in_session => Some(Instant::FAR),
             Some(false) => self.was_adopted(process, &parent).then_some(Instant::FAR),
+            // tini gives its child a process group, so it has adopted any other member.
+            Some(true) if process.group == client.group && parent.group != client.group => {
+                let is_adopted = self.origin.is_known_reaper(&parent);
+                is_adopted.then(|| process.started_before())
+            }
             Some(true) | None => None,
         }
     }
