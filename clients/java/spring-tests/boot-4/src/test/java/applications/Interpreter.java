@@ -148,6 +148,9 @@ final class Interpreter {
       if (status.isNewTransaction()) {
         observer.inNewTransaction(step.isolation(), body);
       } else {
+        if (status.hasSavepoint()) {
+          observer.noteSavepoint();
+        }
         body.run();
       }
 

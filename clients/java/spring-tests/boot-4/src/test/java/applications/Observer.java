@@ -85,6 +85,11 @@ final class Observer {
     noteStatement(operation.readsWithoutRowLock());
   }
 
+  /** PostgreSQL cannot be asked whether a transaction that has begun has its snapshot. */
+  void noteSavepoint() {
+    transactions.element().hasUsedTable |= !program.server().isMariadb();
+  }
+
   void noteFence() {
     if (transactions.element().hasUsedTable) {
       noteSnapshotOfFence();
