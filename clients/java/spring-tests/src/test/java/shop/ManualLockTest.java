@@ -7,17 +7,14 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import dev.leasehold.Hold;
 import dev.leasehold.LeaseLock;
 import dev.leasehold.Leasehold;
-import dev.leasehold.LockBusyException;
 import dev.leasehold.LockLostException;
 import dev.leasehold.LockOptions;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ExecutorService;
-import java.util.concurrent.Executors;
-import java.util.concurrent.Future;
 import org.apache.ibatis.annotations.Select;
 import org.apache.ibatis.annotations.Update;
+import org.apache.ibatis.cursor.Cursor;
 import org.apache.ibatis.executor.Executor;
 import org.apache.ibatis.plugin.Interceptor;
 import org.apache.ibatis.plugin.Intercepts;
@@ -27,7 +24,6 @@ import org.apache.ibatis.session.ExecutorType;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.BeforeEach;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -53,6 +49,9 @@ class ManualLockTest {
   interface Items {
     @Select("select sold from item")
     long sold();
+
+    @Select("select x from system_range(1, 5)")
+    Cursor<Long> numbers();
 
     @Update("update item set sold = #{sold}")
     void setSold(long sold);
@@ -217,6 +216,25 @@ class ManualLockTest {
   }
 
   @Test
+  void aSecondCloseLeavesTheNextSectionAlone() throws Exception {
+    CompletableFuture<Hold> next = new CompletableFuture<>();
+
+    inTransaction(() -> {
+      Hold first = locks.acquire("a");
+      sell();
+      first.close();
+      next.complete(locks.acquire("a"));
+      first.close();
+
+      assertThat(first.isHeld()).isFalse();
+    });
+
+    assertThat(App.isHeld("a")).isTrue();
+    next.get().close();
+    assertThat(App.isHeld("a")).isFalse();
+  }
+
+  @Test
   void aReusedHoldOutlastsTheCommitUntilItsUnlock() {
     LeaseLock mutex = locks.getLock("a");
 
@@ -344,42 +362,19 @@ class ManualLockTest {
     assertThat(lock.isKeptAfter(items::sold, items::sold)).isFalse();
     assertThat(lock.isKeptAfter(items::sold, () -> items.setSold(1))).isTrue();
     assertThat(lock.isKeptAfter(() -> items.setSold(2))).isTrue();
-    assertThat(lock.isKeptAfter(() -> reusing.setSold(2), reusing::sold)).isFalse();
     assertThat(lock.isKeptAfter(() -> reusing.setSold(2), () -> reusing.setSold(3))).isTrue();
     assertThat(lock.isKeptAfter(() -> batch.setSold(3), () -> batch.setSold(4))).isTrue();
     assertThat(sold()).isEqualTo(4);
   }
 
-  @Tag("long")
-  @Tag("servers")
   @ParameterizedTest
-  @EnumSource(names = {"POSTGRESQL", "MARIADB", "H2"})
-  void onlyATransactionWithRowsWaitsAtMost30Seconds(Database database) throws Exception {
-    try (App other = Pool.start(database.create(), "memory:", Scopes.class);
-        ExecutorService threads = Executors.newCachedThreadPool()) {
-      JdbcTemplate tables = other.bean(JdbcTemplate.class);
-      tables.execute("create table item as select 0 as sold");
-      Future<?> reader;
+  @EnumSource
+  void aCursorOfMybatisOutlastsALock(ExecutorType type) throws Exception {
+    Items items = mapper(type);
 
-      try (Hold _ = App.OTHER_HOST.acquire("a")) {
-        reader = threads.submit(() -> lockAfter(other, "select sold from item"));
-        Thread.sleep(3000);
+    inTransaction(
+        () -> items.numbers().forEach(number -> lock.around(() -> items.setSold(number))));
 
-        assertThatThrownBy(() -> lockAfter(other, "update item set sold = 1"))
-            .isInstanceOf(LockBusyException.class)
-            .hasMessageContainingAll("30000 ms", "deadlock");
-        assertThat(reader).isNotDone();
-      }
-      reader.get();
-    }
-  }
-
-  private static void lockAfter(App target, String statement) {
-    target
-        .bean(Scopes.class)
-        .inTransaction(() -> {
-          target.bean(JdbcTemplate.class).execute(statement);
-          new ManualLock(target).around(() -> {});
-        });
+    assertThat(sold()).isEqualTo(5);
   }
 }

@@ -7,6 +7,7 @@ import jakarta.persistence.EntityManagerFactory;
 import jakarta.persistence.FetchType;
 import jakarta.persistence.Id;
 import jakarta.persistence.Lob;
+import jakarta.persistence.Version;
 import java.sql.Blob;
 import java.sql.Clob;
 import java.util.HashSet;
@@ -49,6 +50,13 @@ class SmallJpaApp {
     Seats seats = new Seats();
   }
 
+  @Entity(name = "poster")
+  static class Poster {
+    @Id long id;
+    @Version long version;
+    long views;
+  }
+
   @Embeddable
   static class Seats {
     @ElementCollection(fetch = FetchType.EAGER)
@@ -87,7 +95,8 @@ class SmallJpaApp {
     factory.setDataSource(source);
     factory.setJpaVendorAdapter(new HibernateJpaVendorAdapter());
     factory.setManagedTypes(
-        PersistenceManagedTypes.of(Shelf.class.getName(), Room.class.getName()));
+        PersistenceManagedTypes.of(
+            Shelf.class.getName(), Room.class.getName(), Poster.class.getName()));
     factory.setJpaPropertyMap(
         Map.of(
             "hibernate.hbm2ddl.auto",

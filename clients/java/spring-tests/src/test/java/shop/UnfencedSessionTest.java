@@ -118,37 +118,6 @@ class UnfencedSessionTest {
   }
 
   @Test
-  @Tag("servers")
-  void onlyAnEntityOfAnOldSnapshotCannotBeChanged() {
-    try (App fresh = SmallJpaApp.start(Scopes.class, "database=MARIADB")) {
-      JdbcTemplate database = new JdbcTemplate(fresh.bean(DataSource.class));
-      EntityManagerFactory factory = fresh.bean(EntityManagerFactory.class);
-      EntityManager session = SharedEntityManagerCreator.createSharedEntityManager(factory);
-      Scopes caller = fresh.bean(Scopes.class);
-      ManualLock lock = new ManualLock(fresh);
-      Runnable load = () -> session.find(Shelf.class, 0L);
-      Runnable sale = () -> session.find(Shelf.class, 0L).stock--;
-      database.execute("insert into shelf (id, stock) values (0, 100)");
-
-      assertThat(lock.isKeptAfter(load, load)).isFalse();
-      assertThatThrownBy(() -> lock.isKeptAfter(load, sale))
-          .hasMessageContaining("REPEATABLE READ");
-      for (Runnable locked :
-          List.<Runnable>of(() -> lock.around(sale), () -> caller.unfenced(sale))) {
-        withOpenInView(
-            fresh,
-            () -> {
-              load.run();
-              database.execute("update shelf set stock = stock - 1");
-              caller.inTransaction(locked);
-            });
-      }
-
-      assertThat(database.queryForObject("select stock from shelf", Long.class)).isEqualTo(96);
-    }
-  }
-
-  @Test
   void aJoinedTransactionLosesNoUpdate() {
     scopes.inTransaction(() -> {
       shelf();

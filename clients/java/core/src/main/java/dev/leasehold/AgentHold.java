@@ -583,7 +583,7 @@ final class AgentHold implements Hold {
   /** The handles of all levels of a re-entrant lock are equal. */
   @Override
   public boolean equals(@Nullable Object other) {
-    return this == (other instanceof InnerHold inner ? inner.shared() : other);
+    return this == (other instanceof ForwardingHold handle ? handle.hold : other);
   }
 
   @Override

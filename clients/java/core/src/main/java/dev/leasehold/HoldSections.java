@@ -154,6 +154,10 @@ final class HoldSections implements TransactionHook.Keeper {
     return isMutex;
   }
 
+  synchronized boolean isKept() {
+    return transactions > 0;
+  }
+
   @Override
   public void check() {
     if (!isDetached) {

@@ -200,21 +200,20 @@ public final class Leasehold implements AutoCloseable {
    */
   public Hold acquire(String name, LockOptions options) throws InterruptedException {
     Acquisition wait = new Acquisition(client, name, options);
-    return wait.await().orElseThrow(wait::busy);
+    return wait.await().map(wait::handleOf).orElseThrow(wait::busy);
   }
 
   /** Like {@link #acquire(String, LockOptions)}, for up to 10,000 locks: all or none. */
   public Hold acquireAll(Collection<String> names, LockOptions options)
       throws InterruptedException {
     Acquisition wait = Acquisition.ofAll(client, List.copyOf(names), options);
-    return wait.await().orElseThrow(wait::busy);
+    return wait.await().map(wait::handleOf).orElseThrow(wait::busy);
   }
 
   /** Acquires a lock if it is free, regardless of interrupts. */
   public Optional<Hold> tryAcquire(String name) {
-    return new Acquisition(client, name, LockOptions.defaults().timeoutNanos(0))
-        .awaitUninterruptibly()
-        .map(hold -> hold);
+    Acquisition wait = new Acquisition(client, name, LockOptions.defaults().timeoutNanos(0));
+    return wait.awaitUninterruptibly().map(wait::handleOf);
   }
 
   /**
@@ -224,7 +223,8 @@ public final class Leasehold implements AutoCloseable {
    * @throws UnavailableException if the store was down at the timeout
    */
   public Optional<Hold> tryAcquire(String name, LockOptions options) throws InterruptedException {
-    return new Acquisition(client, name, options.bounded()).await().map(hold -> hold);
+    Acquisition wait = new Acquisition(client, name, options.bounded());
+    return wait.await().map(wait::handleOf);
   }
 
   /** Waits for a lock without blocking. See {@link #acquireAsync(String, LockOptions)}. */

@@ -24,7 +24,14 @@ class WaitLimitTest extends Fixture {
 
     @Override
     public Section begin(Hold hold, boolean isNew) {
-      return new Section() {};
+      return new Section() {
+        @Override
+        public void end(Keeper keeper) {
+          if (hasRows) {
+            keeper.keep();
+          }
+        }
+      };
     }
 
     @Override
@@ -80,5 +87,30 @@ class WaitLimitTest extends Fixture {
     other.release();
 
     assertThat(result(waiter).isHeld()).isTrue();
+  }
+
+  @Test
+  void aWaitForAPermitHasNoLimit() throws Exception {
+    Leasehold locks = client();
+    locks.addListener(new Transactions(true));
+    Hold other = client().acquire(name, DEFAULTS.permits(2, 2));
+
+    Future<Hold> waiter = spawn(() -> locks.acquire(name, DEFAULTS.permits(1, 2)));
+    untilWaiters(locks, 1);
+    Thread.sleep(200);
+    other.release();
+
+    assertThat(result(waiter).isHeld()).isTrue();
+  }
+
+  @Test
+  void anAsynchronousWaitForAKeptLockEnds() throws Exception {
+    Leasehold locks = client();
+    locks.addListener(new Transactions(true));
+    locks.tryAcquire(name).orElseThrow().release();
+
+    Future<Hold> waiter = locks.acquireAsync(name);
+
+    assertThatThrownBy(() -> result(waiter)).hasCauseInstanceOf(LockBusyException.class);
   }
 }

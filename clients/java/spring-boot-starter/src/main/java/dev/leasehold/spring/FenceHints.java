@@ -38,9 +38,7 @@ final class FenceHints implements RuntimeHintsRegistrar {
         .registerTypeIfPresent(
             loader,
             "org.apache.ibatis.session.defaults.DefaultSqlSession",
-            type ->
-                type.withMethod("clearCache", List.of(), ExecutableMode.INVOKE)
-                    .withMethod("flushStatements", List.of(), ExecutableMode.INVOKE));
+            type -> type.withMethod("clearCache", List.of(), ExecutableMode.INVOKE));
   }
 
   private static void registerRouting(RuntimeHints hints, @Nullable ClassLoader loader) {

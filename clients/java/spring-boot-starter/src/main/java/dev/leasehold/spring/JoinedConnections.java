@@ -8,6 +8,7 @@ import java.sql.Statement;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import org.springframework.jdbc.datasource.ConnectionHandle;
 import org.springframework.jdbc.datasource.ConnectionHolder;
@@ -192,23 +193,32 @@ final class JoinedConnections {
 
   /** Only InnoDB gives writes and locking reads the newest rows. */
   static boolean readsSnapshot(String sql) {
+    return !(haveMysql() && Statements.locksAllItReads(sql));
+  }
+
+  static boolean haveMysql() {
     try {
       for (ConnectionHolder holder : holders()) {
         if (isMysql(holder.getConnection())) {
-          return !Statements.locksAllItReads(sql);
+          return true;
         }
       }
-      return true;
     } catch (SQLException e) {
-      // The statement reports a broken connection.
-      return false;
+      // The application's next statement reports a broken connection.
     }
+    return false;
   }
 
-  /** Returns whether the transaction has written or locked a row. It takes no new snapshot. */
-  static boolean haveLockedRows() {
-    return !areAwaited()
-        && holders().stream()
+  /**
+   * Returns a test of whether the transaction has written or locked a row. It takes no new
+   * snapshot, and also works while the transaction is suspended.
+   */
+  static BooleanSupplier testForLockedRows() {
+    List<ConnectionHolder> holders = areAwaited() ? List.of() : holders();
+
+    return () ->
+        holders.stream()
+            .filter(JoinedConnections::hasConnection)
             .map(ConnectionHolder::getConnection)
             .anyMatch(JoinedConnections::hasLockedRows);
   }

@@ -72,13 +72,24 @@ final class ManualLocks implements TransactionHook, BeanPostProcessor, SmartInit
       return NO_SECTION;
     }
 
-    return ManualSection.begin(hold, mayReadOldSnapshot(names, isNew), findings.get());
+    boolean hasOldSnapshot = mayReadOldSnapshot(names, isNew);
+    Section section = ManualSection.begin(hold, hasOldSnapshot, findings.get());
+
+    // This matters only at REPEATABLE READ, where any earlier statement would have made it old.
+    if (isNew && !hasOldSnapshot && canWrite()) {
+      OpenTransaction.current().noteUnused();
+    }
+    return section;
+  }
+
+  private static boolean canWrite() {
+    return TransactionGuard.isActive()
+        && !TransactionSynchronizationManager.isCurrentTransactionReadOnly();
   }
 
   /** A read-only transaction can lose no update. */
   private boolean mayReadOldSnapshot(List<String> names, boolean isNew) {
-    if (!TransactionGuard.isActive()
-        || TransactionSynchronizationManager.isCurrentTransactionReadOnly()) {
+    if (!canWrite()) {
       return false;
     }
 
@@ -94,11 +105,6 @@ final class ManualLocks implements TransactionHook, BeanPostProcessor, SmartInit
 
   @Override
   public boolean mayBlockOthers() {
-    if (!TransactionGuard.isActive() || TestTransactions.isCurrent()) {
-      return false;
-    }
-
-    return OpenTransaction.current().keepsLocks()
-        || (JoinedTransactions.HAS_JDBC && JoinedConnections.haveLockedRows());
+    return SuspendedTransactions.mayBlockOthers();
   }
 }

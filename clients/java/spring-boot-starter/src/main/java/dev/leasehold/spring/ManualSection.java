@@ -17,7 +17,7 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
  * keeps the lock if it has written.
  *
  * <p>A snapshot from before the lock cannot be renewed. The work then fails once it reads that
- * snapshot, or writes what it may have derived from an entity of that age.
+ * snapshot, or writes after it has looked up or changed an entity of that age.
  */
 final class ManualSection implements Section {
   private static final String OLD_SNAPSHOT =
@@ -35,9 +35,9 @@ final class ManualSection implements Section {
 
   private final List<Runnable> refreshEndings = new ArrayList<>();
   private List<BooleanSupplier> entityChanges = List.of();
+  private List<BooleanSupplier> usesOfOldEntities = List.of();
 
   private boolean hasOldSnapshot;
-  private boolean hasOldEntities;
   private boolean hasWritten;
 
   private ManualSection(Hold hold, Findings findings) {
@@ -51,7 +51,8 @@ final class ManualSection implements Section {
     MybatisSessions.clearCaches();
     if (hasOldSnapshot) {
       section.hasOldSnapshot = true;
-      section.hasOldEntities = section.sessions.stream().anyMatch(JpaSession::hasEntities);
+      section.usesOfOldEntities =
+          section.sessions.stream().map(JpaSession::watchOldEntities).toList();
     } else {
       section.refresh();
     }
@@ -106,9 +107,13 @@ final class ManualSection implements Section {
 
     boolean readsSnapshot =
         hasOldSnapshot && (!JoinedTransactions.HAS_JDBC || JoinedConnections.readsSnapshot(sql));
-    if (readsSnapshot || (hasOldEntities && mayWrite)) {
+    if (readsSnapshot || (mayWrite && hasUsedOldEntity())) {
       reject(OLD_SNAPSHOT);
     }
+  }
+
+  private boolean hasUsedOldEntity() {
+    return usesOfOldEntities.stream().anyMatch(BooleanSupplier::getAsBoolean);
   }
 
   /** The fence fails by itself if the snapshot lacks the commit of an earlier holder. */
@@ -116,7 +121,7 @@ final class ManualSection implements Section {
   public void onFence() {
     if (hasOldSnapshot) {
       hasOldSnapshot = false;
-      hasOldEntities = false;
+      usesOfOldEntities = List.of();
       refresh();
     }
   }
@@ -141,7 +146,7 @@ final class ManualSection implements Section {
     }
 
     open.keep(keeper);
-    if (hasOldEntities) {
+    if (hasUsedOldEntity()) {
       reject(OLD_SNAPSHOT);
     }
   }

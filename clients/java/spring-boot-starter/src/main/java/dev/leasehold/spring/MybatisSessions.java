@@ -27,19 +27,7 @@ final class MybatisSessions {
 
   /** A session would repeat the results of its queries from before the lock. */
   static void clearCaches() {
-    for (Object holder : holders()) {
-      Object session = call(holder, "getSqlSession");
-      call(session, "clearCache");
-
-      // Only a statement that is prepared again can be observed.
-      if (hasExecutor(holder, "REUSE")) {
-        call(session, "flushStatements");
-      }
-    }
-  }
-
-  private static boolean hasExecutor(Object holder, String type) {
-    return type.equals(String.valueOf(call(holder, "getExecutorType")));
+    holders().forEach(holder -> call(call(holder, "getSqlSession"), "clearCache"));
   }
 
   /**
@@ -73,8 +61,8 @@ final class MybatisSessions {
           .forEach(proxy -> ReflectionUtils.setField(connection, transaction, proxy));
     }
 
-    // A batch can grow without a new statement.
-    return !hasExecutor(holder, "BATCH");
+    // The other executors reuse the statements that they have prepared.
+    return "SIMPLE".equals(String.valueOf(call(holder, "getExecutorType")));
   }
 
   private static @Nullable Field findField(@Nullable Object target, String name) {

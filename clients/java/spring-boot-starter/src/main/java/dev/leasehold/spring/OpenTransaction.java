@@ -33,6 +33,7 @@ final class OpenTransaction implements TransactionSynchronization {
 
   private boolean isObserved;
   private boolean mayMissWrites;
+  private boolean hasOnlyRefreshed;
   private boolean hasCompleted;
   private @Nullable RuntimeException rejection;
 
@@ -51,6 +52,16 @@ final class OpenTransaction implements TransactionSynchronization {
   /** Returns whether one of these locks is held only because a method has left it behind. */
   static boolean keepsForMethod(List<String> names) {
     return CURRENT.get() != null && !Collections.disjoint(CURRENT.get().ofMethods, names);
+  }
+
+  /** Returns whether this thread's transaction has run no statement but those of refreshes. */
+  static boolean hasOnlyRefreshed() {
+    return CURRENT.get() != null && CURRENT.get().hasOnlyRefreshed;
+  }
+
+  /** Notes that the application has run no statement so far. */
+  void noteUnused() {
+    hasOnlyRefreshed = !mayMissWrites;
   }
 
   void addOfMethod(List<String> names) {
@@ -80,6 +91,8 @@ final class OpenTransaction implements TransactionSynchronization {
   }
 
   private void onStatement(String sql) {
+    hasOnlyRefreshed = false;
+
     sections.removeIf(ManualSection::isAbandoned);
     sections.forEach(section -> section.onStatement(sql));
   }
@@ -99,8 +112,10 @@ final class OpenTransaction implements TransactionSynchronization {
     }
   }
 
-  boolean keepsLocks() {
-    return !kept.isEmpty() || !ofMethods.isEmpty();
+  /** Returns whether this thread's transaction keeps a lock until it completes. */
+  static boolean keepsLocks() {
+    OpenTransaction current = CURRENT.get();
+    return current != null && !(current.kept.isEmpty() && current.ofMethods.isEmpty());
   }
 
   /** The application may catch a rejection, so the commit throws it again. */

@@ -56,6 +56,9 @@ final class TransactionGuard implements BeanPostProcessor {
     public void afterBegin(TransactionExecution transaction, @Nullable Throwable failure) {
       if (failure == null && transaction.isNewTransaction()) {
         TestTransactions.noteBegin();
+        if (isActive()) {
+          SuspendedTransactions.watchCurrent();
+        }
       }
 
       List<Hold> holds = CurrentLock.holds();

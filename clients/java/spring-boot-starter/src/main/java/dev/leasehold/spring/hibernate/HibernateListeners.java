@@ -6,12 +6,14 @@ import java.util.List;
 import java.util.Set;
 import java.util.WeakHashMap;
 import java.util.function.Consumer;
+import org.hibernate.Hibernate;
 import org.hibernate.boot.internal.SessionFactoryOptionsBuilder;
 import org.hibernate.engine.spi.SessionFactoryImplementor;
 import org.hibernate.event.service.spi.EventListenerGroup;
 import org.hibernate.event.service.spi.EventListenerRegistry;
 import org.hibernate.event.spi.AbstractCollectionEvent;
 import org.hibernate.event.spi.EventType;
+import org.hibernate.event.spi.LoadEventListener;
 import org.hibernate.event.spi.PostInsertEvent;
 import org.hibernate.event.spi.PostInsertEventListener;
 import org.hibernate.event.spi.PostLoadEventListener;
@@ -40,6 +42,7 @@ final class HibernateListeners {
 
     watchStatements(factory);
     watchLoads(registry.getEventListenerGroup(EventType.POST_LOAD));
+    watchLookups(registry.getEventListenerGroup(EventType.LOAD));
     watchWrites(registry);
     watchCollections(registry);
   }
@@ -78,6 +81,16 @@ final class HibernateListeners {
 
     group.clearListeners();
     group.appendListener(wrapper);
+  }
+
+  private static void watchLookups(EventListenerGroup<LoadEventListener> group) {
+    group.appendListener((event, type) ->
+        Internals.attempt(() -> {
+          if (LoadEventListener.GET.equals(type) && Hibernate.isInitialized(event.getResult())) {
+            Object entity = Hibernate.unproxy(event.getResult());
+            SessionHistory.managing(entity).forEach(history -> history.noteLookup(entity));
+          }
+        }));
   }
 
   private static void watchWrites(EventListenerRegistry registry) {

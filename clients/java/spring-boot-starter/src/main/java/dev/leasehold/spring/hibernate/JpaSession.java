@@ -109,6 +109,11 @@ public interface JpaSession {
     return () -> false;
   }
 
+  /** Returns a test of whether the entities that the session has now were looked up or changed. */
+  default BooleanSupplier watchOldEntities() {
+    return () -> false;
+  }
+
   /** Adds a callback that gets the SQL of each statement until the transaction ends. */
   default void observeStatements(Consumer<String> callback) {}
 

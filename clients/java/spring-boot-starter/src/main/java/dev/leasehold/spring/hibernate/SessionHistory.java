@@ -68,6 +68,9 @@ final class SessionHistory implements SessionEventListener {
     /** The number of the request's writes when the entity was last known to match its row. */
     long readAt;
 
+    /** How often {@code find} has returned the entity. */
+    long lookups;
+
     /** The values that were last read or written. Hibernate drops those of a read-only entity. */
     Object @Nullable [] state;
 
@@ -255,6 +258,10 @@ final class SessionHistory implements SessionEventListener {
     note.computedColumns = query.computedColumns();
     note.readAt = writeCount;
     note.state = ManagedEntity.loadedState(session, entity, entry);
+  }
+
+  void noteLookup(Object entity) {
+    noteOf(context().getEntry(entity)).lookups++;
   }
 
   /** An entity whose ID the database generates is inserted outside of a flush. */

@@ -5,6 +5,7 @@ import java.util.Arrays;
 import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.function.Predicate;
 import java.util.stream.IntStream;
 import org.hibernate.Hibernate;
 import org.hibernate.collection.spi.PersistentCollection;
@@ -72,10 +73,18 @@ final class UnflushedChanges {
 
   /** Returns whether the session now has a change that it did not have then. */
   boolean haveGrown() {
+    return haveGrown(_ -> true, _ -> true);
+  }
+
+  /** Counts only the columns of some entities, and the collections of some owners. */
+  boolean haveGrown(Predicate<Object> isEntity, Predicate<Object> isOwner) {
     UnflushedChanges now = new UnflushedChanges(session);
 
-    return now.entities.entrySet().stream().anyMatch(each -> lacks(each.getKey(), each.getValue()))
+    return now.entities.entrySet().stream()
+            .filter(each -> isEntity.test(each.getKey()))
+            .anyMatch(each -> lacks(each.getKey(), each.getValue()))
         || now.collections.entrySet().stream()
+            .filter(each -> isOwner.test(each.getKey().getOwner()))
             .anyMatch(each -> lacksRows(each.getKey(), each.getValue()));
   }
 
