@@ -175,7 +175,9 @@ impl Url {
         if login.user.is_empty() {
             login.user = user.unwrap_or_default();
         }
-        login.password = login.password.or(password);
+        if password.is_some() && login.password.as_deref().is_none_or(str::is_empty) {
+            login.password = password;
+        }
         self.login = login.unless_empty();
         self.options.retain(|option| !option.is_empty());
         Ok(())
@@ -321,6 +323,15 @@ mod tests {
         for text in ["mysql://h/d?user=a&user=a", "mysql://a@h/d?user=b"] {
             assert_eq!(text_of(text).unwrap(), "mysql://a@h/d");
         }
+    }
+
+    #[test]
+    fn password_option_replaces_only_a_blank_password() {
+        assert_eq!(text_of("redis://u:@h?password=p").unwrap(), "redis://u:p@h");
+        assert_eq!(
+            text_of("redis://u:q@h?password=p").unwrap(),
+            "redis://u:q@h"
+        );
     }
 
     #[test]
