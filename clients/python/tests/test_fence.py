@@ -179,7 +179,7 @@ def read_all(*patterns: str) -> str:
 @pytest.mark.parametrize(
     "sources",
     [
-        "clients/java/core/src/main/*/dev/leasehold/*",
+        "clients/java/core/src/main/*/dev/leasehold/*.*",
         "clients/node/src/fence.ts",
         "clients/go/fence*.go",
     ],
