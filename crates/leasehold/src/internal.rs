@@ -1,7 +1,7 @@
 //! What the CLI uses beyond the stable API. It may change in any release.
 
 pub use crate::engine::generation::{
-    DataLoss, Flushes, Generation, RecoveryPhase, ServerGeneration, Shard,
+    DataLoss, Flushes, Generation, RecoveryPhase, ServerGeneration, Shard, Survivors,
 };
 pub use crate::engine::{ClientUsage, FirstPause, LockUsage, Usage};
 #[cfg(feature = "redis")]

@@ -9,7 +9,7 @@ use super::claims::{ClaimRole, EndedClaim, TrackedClaim};
 use super::ending::{ClaimEnd, EndCause, PollWindow};
 use super::lock_tracker::LockTracker;
 use super::snapshot::{PollTime, Snapshot};
-use leasehold::internal::{DataLoss, Generation, RecoveryPhase, ServerGeneration};
+use leasehold::internal::{DataLoss, Generation, RecoveryPhase, ServerGeneration, Survivors};
 use leasehold::{ClaimInfo, ClaimState, ResourceName};
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -22,6 +22,12 @@ const RELIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A recovery lasts at most 30 s, but stays open if no client is left to close it.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(35);
+
+/// A holder that runs notices a loss of data within a second, and opens the recovery.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A younger hold may well end before the next poll.
+const MIN_LASTING_AGE: Duration = Duration::from_secs(1);
 
 type Locks = HashMap<ResourceName, LockTracker>;
 
@@ -65,6 +71,8 @@ pub struct Recovery {
     phase: RecoveryPhase,
     /// True if the clients of these servers restore their locks.
     has_restores: bool,
+    /// True if a poll has shown that it waits for a holder.
+    has_waited: bool,
     /// True if a poll has shown it open, or has lacked a hold.
     was_noticeable: bool,
     /// When the latest loss was noticed.
@@ -89,7 +97,8 @@ pub(super) struct RecoveryTerms {
     /// True if another holder may be one that the store had before, and not a new one.
     pub is_paused: bool,
     loss: Option<DataLoss>,
-    has_restores: bool,
+    /// True if holders may have restored their locks and finished, all between two polls.
+    may_hide_restores: bool,
 }
 
 impl RecoveryWatch {
@@ -100,7 +109,9 @@ impl RecoveryWatch {
 
         let generation = &snapshot.generation;
         let is_open = generation.is_recovering();
-        let losses = generation.losses_since(&self.generation);
+        let losses = generation.losses_since(&self.generation, |server| {
+            find_survivors(server, snapshot, locks)
+        });
         let is_under_way = self.recovery.is_some();
         if !is_under_way && (!losses.is_empty() || is_open && !self.was_open) {
             self.recovery = Some(Recovery::new(window.time));
@@ -163,7 +174,7 @@ impl RecoveryWatch {
 
     /// True if a claim that was read before `generation` may have vanished with the store's data.
     pub fn may_explain_absence(&self, generation: &Generation) -> bool {
-        self.is_under_way() || !generation.losses_since(&self.generation).is_empty()
+        self.is_under_way() || generation.may_have_lost_since(&self.generation)
     }
 
     /// Returns the locks that the next poll must inspect if its listing lacks them.
@@ -183,8 +194,34 @@ impl RecoveryWatch {
             is_under_way: !recovery.is_over,
             is_paused: recovery.phase != RecoveryPhase::Closed,
             loss: recovery.loss.filter(|_| recovery.affects(resource)),
-            has_restores: recovery.has_restores,
+            may_hide_restores: recovery.has_restores && !recovery.has_waited,
         }
+    }
+}
+
+/// Returns what a snapshot has of the holds that `server` had at the previous poll.
+fn find_survivors(server: &ServerGeneration, snapshot: &Snapshot, locks: &Locks) -> Survivors {
+    let listed = snapshot.locks.iter();
+    let kept = listed
+        .filter(|lock| server.contains(&lock.resource))
+        .flat_map(|lock| {
+            let holds = locks
+                .get(&lock.resource)
+                .map_or(&[][..], |known| &known.holds);
+            let is_known = |holder: &&ClaimInfo| holds.iter().any(|hold| hold.same_claim(holder));
+            lock.holders.iter().filter(is_known)
+        });
+
+    let is_lasting = |hold: &TrackedClaim| {
+        hold.info.state == ClaimState::Detached || hold.began + MIN_LASTING_AGE <= hold.last_seen
+    };
+    let mut known = locks.iter().filter(|(name, _)| server.contains(name));
+
+    match kept.map(|holder| holder.is_original).max() {
+        Some(true) => Survivors::Original,
+        Some(false) => Survivors::MaybeRestored,
+        None if known.any(|(_, lock)| lock.holds.iter().any(is_lasting)) => Survivors::None,
+        None => Survivors::NoneExpected,
     }
 }
 
@@ -331,6 +368,11 @@ impl Recovery {
             self.deadline = self.deadline.max(received + RELIST_TIMEOUT);
         }
 
+        self.has_waited |= match self.phase {
+            RecoveryPhase::Closed => false,
+            RecoveryPhase::Due => self.noticed_at + NOTICE_TIMEOUT <= requested,
+            RecoveryPhase::Open => true,
+        };
         self.was_noticeable |= lacks_hold || self.phase == RecoveryPhase::Open;
         self.is_over = !is_paused && (!lacks_hold && !lacks_wait || self.deadline <= requested);
     }
@@ -339,11 +381,11 @@ impl Recovery {
 impl RecoveryTerms {
     /// Returns the ending that the loss of data implies for a hold that has not come back.
     pub fn end_of(self, hold: &TrackedClaim) -> Option<ClaimEnd> {
-        // A running holder restores its lock. It may have done so and finished between two polls,
-        // so only its report shows a loss.
+        // If the recovery was over at once, all holders that it could reach have restored their
+        // locks. This one may then have finished, so only its report shows a loss.
         let has_reported = hold.ending.and_then(|it| it.cause) == Some(EndCause::Reported);
         let may_have_finished =
-            self.has_restores && hold.info.state != ClaimState::Detached && !has_reported;
+            self.may_hide_restores && hold.info.state != ClaimState::Detached && !has_reported;
 
         Some(match self.loss? {
             DataLoss::Certain if !may_have_finished => ClaimEnd::Lost,
@@ -470,11 +512,29 @@ mod tests {
     }
 
     #[test]
-    fn running_holder_that_never_returns_may_have_finished() {
+    fn running_holder_is_lost_if_the_recovery_waits_in_vain() {
+        for phase in [Due, Open] {
+            let mut scenario = Scenario::new();
+
+            for second in 11..50 {
+                scenario.poll(second, generation("old", 0, phase), vec![]);
+            }
+
+            assert_eq!(
+                scenario.ended,
+                [("deploy".into(), LOST), ("job".into(), LOST)]
+            );
+            assert!(scenario.tracker.recovery().is_none());
+        }
+    }
+
+    #[test]
+    fn running_holder_may_have_finished_after_a_quick_recovery() {
         let mut scenario = Scenario::new();
 
-        for second in 11..50 {
-            scenario.poll(second, generation("old", 0, Open), vec![]);
+        scenario.poll(11, generation("old", 0, Due), vec![]);
+        for second in 12..20 {
+            scenario.poll(second, generation("old", 900, Closed), vec![]);
         }
 
         let unknown = ClaimEnd::Unknown.due_to(EndCause::DataLoss);
@@ -482,7 +542,6 @@ mod tests {
             scenario.ended,
             [("deploy".into(), LOST), ("job".into(), unknown)]
         );
-        assert!(scenario.tracker.recovery().is_none());
     }
 
     #[test]

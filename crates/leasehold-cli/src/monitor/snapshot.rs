@@ -187,7 +187,7 @@ async fn inspect_unlisted(
     let is_in_use = |lock: &Inspection| !lock.holders.is_empty() || !lock.waiters.is_empty();
     let found = results.into_iter().flatten().filter(is_in_use).collect();
     let latest = client.generation().await?;
-    Ok(latest.losses_since(generation).is_empty().then_some(found))
+    Ok((!latest.may_have_lost_since(generation)).then_some(found))
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ impl Client {
         let first_generation = self.generation().await?;
         let mut snapshot = self.read_all().await?;
         let generation = self.generation().await?;
-        if !generation.losses_since(&first_generation).is_empty() {
+        if generation.may_have_lost_since(&first_generation) {
             // The locks may be those of the earlier generation.
             snapshot = self.read_all().await?;
         }

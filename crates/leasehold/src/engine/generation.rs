@@ -72,6 +72,19 @@ pub enum DataLoss {
     Certain,
 }
 
+/// What has become of the holds that a server had. Only they show which database was flushed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Survivors {
+    /// It had no hold that was likely to last.
+    NoneExpected,
+    /// All are gone.
+    None,
+    /// Some are there, but may have been restored.
+    MaybeRestored,
+    /// One is there, and has never been restored.
+    Original,
+}
+
 impl Generation {
     /// Returns the generation of a store with one server.
     pub fn single(name: &str, server: ServerGeneration) -> Generation {
@@ -85,10 +98,20 @@ impl Generation {
         (self.servers.values()).any(|server| server.recovery == RecoveryPhase::Open)
     }
 
+    /// True if any server may have lost data since `earlier`.
+    pub fn may_have_lost_since(&self, earlier: &Generation) -> bool {
+        !self.losses_since(earlier, |_| Survivors::None).is_empty()
+    }
+
     /// Returns the name of each server that may have lost data since `earlier`.
-    pub fn losses_since(&self, earlier: &Generation) -> Vec<(&str, DataLoss)> {
+    pub fn losses_since(
+        &self,
+        earlier: &Generation,
+        survivors: impl Fn(&ServerGeneration) -> Survivors,
+    ) -> Vec<(&str, DataLoss)> {
         let losses = self.servers.iter().filter_map(|(name, now)| {
-            Some((name.as_str(), now.loss_since(earlier.servers.get(name)?)?))
+            let loss = now.loss_since(earlier.servers.get(name)?, || survivors(now))?;
+            Some((name.as_str(), loss))
         });
         losses.collect()
     }
@@ -100,7 +123,11 @@ impl ServerGeneration {
         (self.shard.as_ref()).is_none_or(|shard| shard.contains(resource))
     }
 
-    fn loss_since(&self, before: &ServerGeneration) -> Option<DataLoss> {
+    fn loss_since(
+        &self,
+        before: &ServerGeneration,
+        survivors: impl Fn() -> Survivors,
+    ) -> Option<DataLoss> {
         if self.mark < before.mark {
             return Some(DataLoss::Certain);
         }
@@ -109,14 +136,19 @@ impl ServerGeneration {
             return Some(DataLoss::Possible);
         }
 
-        // The first client of a new server opens a recovery too, although nothing was lost.
-        let has_begun = self.recovery > before.recovery && before.mark > 0;
-        self.flush_since(before)
+        // A recovery that was already due is that of an earlier loss, or of a new server.
+        let has_begun =
+            before.recovery == RecoveryPhase::Closed && self.recovery != RecoveryPhase::Closed;
+        self.flush_since(before, survivors)
             .or(has_begun.then_some(DataLoss::Possible))
     }
 
     /// Both generations must be of the same run.
-    fn flush_since(&self, before: &ServerGeneration) -> Option<DataLoss> {
+    fn flush_since(
+        &self,
+        before: &ServerGeneration,
+        survivors: impl Fn() -> Survivors,
+    ) -> Option<DataLoss> {
         let (old, new) = before.flushes.zip(self.flushes)?;
         if new.all > old.all {
             return Some(DataLoss::Certain);
@@ -128,11 +160,12 @@ impl ServerGeneration {
             return None;
         }
 
-        Some(if new.other_keys < old.other_keys {
-            DataLoss::Possible
-        } else {
-            DataLoss::Certain
-        })
+        match survivors() {
+            Survivors::Original => None,
+            Survivors::NoneExpected => Some(DataLoss::Possible),
+            Survivors::MaybeRestored if new.other_keys < old.other_keys => Some(DataLoss::Possible),
+            Survivors::MaybeRestored | Survivors::None => Some(DataLoss::Certain),
+        }
     }
 }
 
@@ -157,7 +190,7 @@ mod tests {
     }
 
     fn loss(now: &ServerGeneration) -> Option<DataLoss> {
-        now.loss_since(&server("a", 100, [1, 1, 7]))
+        now.loss_since(&server("a", 100, [1, 1, 7]), || Survivors::MaybeRestored)
     }
 
     #[test]
@@ -185,18 +218,31 @@ mod tests {
     }
 
     #[test]
+    fn holds_show_which_database_was_flushed() {
+        let loss = |other_keys, survivors| {
+            let before = server("a", 100, [1, 1, 7]);
+            server("a", TIME_US + 1, [1, 2, other_keys]).loss_since(&before, || survivors)
+        };
+
+        assert_eq!(loss(7, Survivors::Original), None);
+        assert_eq!(loss(6, Survivors::None), Some(DataLoss::Certain));
+        assert_eq!(loss(7, Survivors::NoneExpected), Some(DataLoss::Possible));
+    }
+
+    #[test]
     fn new_client_and_reset_statistics_are_no_loss() {
         assert_eq!(loss(&server("a", TIME_US + 1, [0, 0, 7])), None);
     }
 
     #[test]
-    fn first_recovery_of_a_new_server_is_no_loss() {
-        let open = |mark| ServerGeneration {
-            recovery: RecoveryPhase::Open,
-            ..server("a", mark, [1, 1, 7])
-        };
+    fn recovery_that_was_due_is_no_further_loss() {
+        let [due, open] =
+            [RecoveryPhase::Due, RecoveryPhase::Open].map(|recovery| ServerGeneration {
+                recovery,
+                ..server("a", 100, [1, 1, 7])
+            });
 
-        assert_eq!(open(0).loss_since(&server("a", 0, [1, 1, 7])), None);
-        assert_eq!(loss(&open(100)), Some(DataLoss::Possible));
+        assert_eq!(open.loss_since(&due, || Survivors::None), None);
+        assert_eq!(loss(&open), Some(DataLoss::Possible));
     }
 }

@@ -372,7 +372,14 @@ impl Records {
 
         if !endings.is_empty() {
             self.amend(snapshot.time.received, &|bar| {
-                endings.get(bar.claim.as_ref()?).copied()
+                // A holder's report does not say why it has lost the lock.
+                let ending = *endings.get(bar.claim.as_ref()?)?;
+                Some(match (ending.cause, bar.cause) {
+                    (Some(EndCause::Reported), Some(EndCause::DataLoss)) => {
+                        ClaimEnd::Lost.due_to(EndCause::DataLoss)
+                    }
+                    _ => ending,
+                })
             });
         }
     }
@@ -589,8 +596,9 @@ fn incident_for(Ending { end, cause }: Ending) -> Option<(IncidentKind, &'static
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::monitor::fixtures::{claim, lock_with, snapshot, usage};
+    use crate::monitor::fixtures::{claim, generation, lock_with, snapshot, usage};
     use leasehold::ClaimId;
+    use leasehold::internal::RecoveryPhase;
 
     fn lock(holder: Option<u64>, waiters: u64) -> Vec<Inspection> {
         let new_claim = |serial| claim(1, serial, 0, 0);
@@ -714,6 +722,23 @@ mod tests {
             (records.samples.total_lost(), records.tracker.losses),
             (1, 1)
         );
+    }
+
+    #[test]
+    fn late_report_confirms_a_loss_with_the_data() {
+        let mut records = records(&[]);
+        let notice = (Notice::Lost(ClaimId::new(1, 1)), ClaimInfo::default());
+
+        for (at, run) in [(1, "old"), (2, "new"), (8, "new"), (9, "new")] {
+            records.update(&Snapshot {
+                generation: generation(run, 1, RecoveryPhase::Closed),
+                notices: Vec::from_iter((at == 9).then(|| notice.clone())),
+                ..snapshot(at * 1000, lock((at == 1).then_some(1), 0))
+            });
+        }
+
+        let ending = records.history.bars("a").next().unwrap().ending();
+        assert_eq!(ending, ClaimEnd::Lost.due_to(EndCause::DataLoss));
     }
 
     #[test]

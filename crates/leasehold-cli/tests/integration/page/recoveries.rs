@@ -1,6 +1,6 @@
 //! After a loss of data, a restored hold goes on, and one that is gone is not shown as released.
 
-use super::{TestEnv, VIEWPORT, terminate};
+use super::{VIEWPORT, terminate};
 use crate::support::browser::Browser;
 use crate::support::metrics::ServeProcess;
 use crate::support::verify::start_cluster;
@@ -59,6 +59,16 @@ impl Scenario {
             event["view"]["rows"][0]["holders"][0]["token"]
                 .as_str()
                 .map(drop)
+        });
+    }
+
+    /// Waits for the result of a poll that begins after this call.
+    fn wait_for_poll(&self) {
+        let store = || self.serve.event("")["store"].take();
+        let now = store()["now"].as_u64().unwrap();
+        wait_for("a later poll", || {
+            let store = store();
+            (store["seen"].as_u64()? - store["took"].as_u64()? > now).then_some(())
         });
     }
 
@@ -197,23 +207,46 @@ fn detached_hold_is_lost_although_another_was_restored() {
 }
 
 #[test]
-fn flush_of_another_database_is_no_loss() {
-    let env = TestEnv::new();
-    let serve = env.serve(&[]);
-    let job = env.run("job", "job");
-    let held = || serve.event("")["view"]["held"].take();
-    wait_for("the job", || (held() == 1).then_some(()));
+fn release_beside_a_flush_of_another_database_is_no_loss() {
+    let redis = RedisServer::start();
+    let scenario = Scenario::new(&redis.plain_url());
+    let job = scenario.start_job("job", &scenario.url);
+    scenario.acquire("deploy");
+    let claim = scenario.lock("deploy")["holders"][0]["claim"].take();
+    let release = ["release", "deploy", "--claim", claim.as_str().unwrap()];
 
-    env.redis.query("SELECT 1\r\nSET cached 1\r\nFLUSHDB");
-    let flushed_at = serve.event("")["store"]["now"].as_u64();
-    wait_for("a later poll", || {
-        (serve.event("")["store"]["seen"].as_u64() > flushed_at).then_some(())
-    });
+    redis.send_inline("SELECT 1\r\nFLUSHDB").unwrap();
+    scenario.execute(&[&release[..], &["--url", &scenario.url]].concat());
 
-    let event = serve.event("");
+    scenario.wait_for_poll();
+    let event = scenario.serve.event("");
     assert_eq!(event["store"]["recovering_since"], Value::Null);
     let events = event["view"]["troubles"].as_array().unwrap();
     assert!(events.iter().all(|it| it["kind"] != "recovery"), "{event}");
+    assert_eq!(scenario.counts()[0], 0.0);
+    terminate(job);
+}
+
+#[test]
+fn holder_that_misses_the_recovery_counts_as_a_loss() {
+    let redis = RedisServer::start();
+    let scenario = Scenario::new(&redis.plain_url());
+    let job = scenario.start_job("job", &scenario.url);
+
+    job.signal("STOP");
+    redis.send_inline("FLUSHALL").unwrap();
+    scenario.expect_pending("job");
+    std::thread::sleep(Duration::from_secs(2));
+    scenario.wait_for_poll();
+    scenario.ping();
+
+    assert!(
+        scenario
+            .wait_for_summary()
+            .ends_with("0 of 1 lock restored")
+    );
+    assert_eq!(scenario.counts(), [1.0, 1.0, 0.0]);
+    job.signal("CONT");
     terminate(job);
 }
 
@@ -268,10 +301,7 @@ fn flush_of_one_node_loses_only_the_locks_on_it() {
         scenario.wait_for_summary(),
         "the store lost its data; 0 of 1 lock restored"
     );
-    let ended_at = scenario.serve.event("")["store"]["seen"].as_u64();
-    wait_for("a later poll", || {
-        (scenario.serve.event("")["store"]["seen"].as_u64() > ended_at).then_some(())
-    });
+    scenario.wait_for_poll();
     assert_eq!(scenario.lock(&near)["past"][0]["end"], "lost");
     scenario.assert_one_hold(&far, &from);
 }

@@ -201,7 +201,7 @@ function showState() {
   update(alarm, [new Text(text)]);
   alarm.hidden = !text;
   const recoveringSince = text ? null : store?.recovering_since;
-  const notice = recoveringSince ? `A recovery has been under way since ${clock(recoveringSince)}: the store may have lost data, and holders are restoring their locks.` : "";
+  const notice = recoveringSince ? `A recovery has been under way since ${clock(recoveringSince)}. Until it is over, holders may restore the locks that the store lacks.` : "";
   update(recovery, [new Text(notice)]);
   recovery.hidden = !notice;
   for (const part of [all, one]) part.classList.toggle("old", text !== "" || !store?.seen);

@@ -52,14 +52,20 @@ pub(crate) struct LockSnapshot {
     pub(crate) has_more_waiters: bool,
     /// True if the lock's copy shows that its holder is detached.
     pub(crate) is_detached: bool,
+    /// True if its value has no number after the `+`, which a restore always writes.
+    is_original: bool,
 }
 
 impl LockSnapshot {
     fn read(reply: &Reply) -> Result<LockSnapshot, CommandError> {
+        let is_original = matches!(reply, Reply::List(items)
+            if matches!(items.first(), Some(Reply::Bytes(value)) if value.ends_with(b"+")));
+
         Ok(LockSnapshot {
             view: LockView::read(reply)?,
             has_more_waiters: LockView::is_truncated(reply),
             is_detached: false,
+            is_original,
         })
     }
 }
@@ -440,6 +446,7 @@ fn to_inspection(
 
     let describe = |claim, lease_left| ClaimInfo {
         lease_left,
+        is_original: snapshot.is_original,
         ..holder_info(registries, &resource, claim, view.now_us)
     };
 
