@@ -4,7 +4,8 @@ use crate::args::Resize;
 use crate::output::exit::{self, Code};
 use crate::output::fault::Fault;
 use crate::output::stdout::{print, print_json};
-use crate::store::client::with_client;
+use crate::store::client::with_client_after;
+use leasehold::internal::FirstPause;
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]
@@ -18,7 +19,10 @@ struct ResizeOutput {
 pub fn resize(args: Resize) -> Result<Code, Fault> {
     let name = &args.name;
     let permits = args.permits;
-    let (before, waiters) = with_client(&args.store.to_options(), async |client| {
+    let options = args.store.to_options();
+
+    // During a recovery, the lock's holders may be missing, and more permits would be grants.
+    let (before, waiters) = with_client_after(FirstPause::default(), &options, async |client| {
         Ok(match client.resize(name, permits).await? {
             None => (None, client.inspect(name).await?.waiters.len()),
             before => (before, 0),

@@ -38,9 +38,18 @@ pub fn with_client<T>(
     options: &StoreOptions,
     send: impl AsyncFnOnce(&Client) -> Result<T, Error>,
 ) -> Result<T, Fault> {
-    let store = choose_store(options)?;
     let first_pause = FirstPause::default();
     first_pause.skip();
+    with_client_after(first_pause, options, send)
+}
+
+/// Like [`with_client`], but unless `first_pause` is skipped, it first waits for an open recovery.
+pub fn with_client_after<T>(
+    first_pause: FirstPause,
+    options: &StoreOptions,
+    send: impl AsyncFnOnce(&Client) -> Result<T, Error>,
+) -> Result<T, Fault> {
+    let store = choose_store(options)?;
     let builder = Client::builder().first_pause(first_pause);
 
     request_once(store.connect_with(builder), async |client| {

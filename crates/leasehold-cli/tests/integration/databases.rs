@@ -119,3 +119,20 @@ fn postgres_backup_works_and_public_schema_warns() {
     assert!(run(&public_url).contains("in the schema public: Flyway"));
     assert_eq!(run(&public_url), "");
 }
+
+#[test]
+fn resize_waits_for_the_recovery_that_it_opens() {
+    let dir = TestDir::new();
+    let server = PostgresServer::start();
+    let url = server.url();
+    let acquire = ["acquire", "a", "--permits=1/2", "--ttl=1h", "--url", &url];
+    assert_eq!(code(&dir.output(&acquire)), 0);
+    // The next connection takes this server for a new primary.
+    server.query(r"UPDATE leasehold.lock SET body = '0 0 other' WHERE name = E'\x01server'");
+
+    let resized = dir.output(&["resize", "a", "5", "--json", "--url", &url]);
+
+    assert_eq!(code(&resized), 0, "{resized:?}");
+    let resized: serde_json::Value = serde_json::from_slice(&resized.stdout).unwrap();
+    assert_eq!(resized["before"], 2);
+}
