@@ -284,6 +284,35 @@ class ManualLockTest {
   }
 
   @Test
+  void aKeptHoldIsNotReenteredAfterLetExpire() {
+    LeaseLock mutex = locks.getLock("mail");
+
+    inTransaction(() -> {
+      mutex.lock(600, SECONDS);
+      sell();
+      mutex.currentHold().orElseThrow().letExpire();
+
+      assertThat(mutex.isHeldByCurrentThread()).isFalse();
+      assertThat(mutex.tryLock()).isFalse();
+    });
+  }
+
+  @Test
+  void aClosedHandleCannotChangeTheKeptHold() {
+    Duration minute = Duration.ofMinutes(1);
+
+    inTransaction(() -> {
+      Hold hold = locks.acquire("a");
+      sell();
+      hold.close();
+
+      assertThatThrownBy(() -> hold.extend(minute)).isInstanceOf(LockLostException.class);
+      assertThatThrownBy(() -> hold.setMinHold(minute)).isInstanceOf(LockLostException.class);
+      assertThatThrownBy(hold::letExpireOnRelease).isInstanceOf(LockLostException.class);
+    });
+  }
+
+  @Test
   void aLeaseLimitsEachSectionButNotTheCommit() {
     LeaseLock mutex = locks.getLock("a");
 

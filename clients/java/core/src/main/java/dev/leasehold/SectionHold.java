@@ -35,6 +35,24 @@ final class SectionHold extends ForwardingHold {
   }
 
   @Override
+  public void letExpireOnRelease() {
+    check();
+    hold.letExpireOnRelease();
+  }
+
+  @Override
+  public void extend(Duration lease) {
+    check();
+    hold.extend(lease);
+  }
+
+  @Override
+  public void setMinHold(Duration minHold) {
+    check();
+    hold.setMinHold(minHold);
+  }
+
+  @Override
   public String detach(Duration ttl) {
     check();
     return hold.detach(ttl);
