@@ -256,6 +256,36 @@ class JoinedSnapshotTest {
   }
 
   @Test
+  void aMultiLockLeavesTheSnapshotToItsFence() {
+    Leasehold locks = app.bean(Leasehold.class);
+    LeaseLock both = locks.getMultiLock(locks.getLock("left"), locks.getLock("right"));
+
+    scopes.inTransaction(() -> {
+      sold();
+      both.lock();
+      sql.execute((Connection connection) -> {
+        both.fence(connection);
+        return true;
+      });
+      sell();
+      both.unlock();
+    });
+
+    assertThat(sold()).isEqualTo(1);
+  }
+
+  @Test
+  void aFenceForAnotherStoreDoesNotExcuseTheSnapshot() {
+    LeaseLock lock = app.bean(Leasehold.class).getLock("a");
+
+    assertRejected(() ->
+        byHand(() -> {
+          assertThat(lock.currentHold().orElseThrow().fences()).containsKey("a");
+          sell();
+        }));
+  }
+
+  @Test
   void aReadOnlyTransactionMayReadUnderALockByHand() {
     TransactionTemplate caller = new TransactionTemplate(app.bean(JdbcTransactionManager.class));
     caller.setReadOnly(true);

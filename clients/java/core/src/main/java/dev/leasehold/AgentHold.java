@@ -1,9 +1,11 @@
 package dev.leasehold;
 
+import java.sql.SQLException;
 import java.time.Duration;
 import java.time.Instant;
 import java.time.temporal.ChronoUnit;
 import java.util.ArrayDeque;
+import java.util.Collection;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -476,8 +478,20 @@ final class AgentHold implements Hold {
           "a reader of \"" + name + "\", or a holder of only some of its permits, cannot fence");
     }
 
-    context.sections().ifPresent(HoldSections::onFence);
     return grant.fences(name);
+  }
+
+  @Override
+  public void fence(java.sql.Connection database) throws SQLException {
+    FenceTable.write(database, beginFence());
+  }
+
+  /** Returns the fences for a write to SQL. No other use of them checks the snapshot. */
+  Collection<Fence> beginFence() {
+    Collection<Fence> fences = fences().values();
+
+    context.sections().ifPresent(HoldSections::onFence);
+    return fences;
   }
 
   @Override

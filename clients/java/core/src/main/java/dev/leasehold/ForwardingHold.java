@@ -1,5 +1,7 @@
 package dev.leasehold;
 
+import java.sql.Connection;
+import java.sql.SQLException;
 import java.time.Duration;
 import java.util.Map;
 import java.util.function.Consumer;
@@ -42,6 +44,11 @@ abstract class ForwardingHold implements Hold {
   @Override
   public Map<String, Fence> fences() {
     return hold.fences();
+  }
+
+  @Override
+  public void fence(Connection connection) throws SQLException {
+    hold.fence(connection);
   }
 
   @Override

@@ -142,8 +142,7 @@ final class MultiLock extends AbstractLeaseLock {
 
   @Override
   public void fence(Connection connection) throws SQLException {
-    List<Fence> fences =
-        locks.stream().flatMap(lock -> requireHold(lock).fences().values().stream()).toList();
+    List<Fence> fences = locks.stream().flatMap(lock -> lock.beginFence().stream()).toList();
 
     FenceTable.write(connection, fences);
   }

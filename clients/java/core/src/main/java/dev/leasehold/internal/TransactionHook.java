@@ -27,7 +27,7 @@ public interface TransactionHook extends LockListener {
 
   /** The application's work under a hold. Only the thread that began it calls these methods. */
   interface Section {
-    /** Is called before the hold writes a fence. */
+    /** Is called before the hold writes a fence in SQL. */
     default void onFence() {}
 
     /** Is called before the release, which also follows if it throws. */
