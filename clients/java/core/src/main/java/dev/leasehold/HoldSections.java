@@ -148,10 +148,12 @@ final class HoldSections implements TransactionHook.Keeper {
 
   @Override
   public synchronized boolean keep() {
-    if (isMutex) {
-      transactions++;
+    if (!isMutex || TransactionHook.RELEASES_AT_ONCE.isBound()) {
+      return false;
     }
-    return isMutex;
+
+    transactions++;
+    return true;
   }
 
   synchronized boolean isKept() {

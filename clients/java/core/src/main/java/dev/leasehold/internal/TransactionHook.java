@@ -9,6 +9,9 @@ import java.time.Duration;
  * installed as a listener, so that the API needs no method for it, but it receives no events.
  */
 public interface TransactionHook extends LockListener {
+  /** While this is bound, no transaction begins to keep a hold that this thread releases. */
+  ScopedValue<Boolean> RELEASES_AT_ONCE = ScopedValue.newInstance();
+
   /** Returns false while this thread locks or unlocks for the framework itself. */
   boolean isByHand();
 
@@ -36,7 +39,7 @@ public interface TransactionHook extends LockListener {
 
   /** Postpones the release of a hold. */
   interface Keeper {
-    /** Keeps the hold until the matching {@link #letGo}. Returns false if it is not a mutex. */
+    /** Keeps the hold until the matching {@link #letGo}. Returns false if it cannot be kept. */
     boolean keep();
 
     /** Throws if the hold was lost. */

@@ -1,4 +1,4 @@
-/** What the client shares with the Spring Boot starter. This package is not part of the API. */
+/** What the client shares with its other modules. This package is not part of the API. */
 @NullMarked
 package dev.leasehold.internal;
 

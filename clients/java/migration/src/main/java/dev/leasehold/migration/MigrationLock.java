@@ -3,6 +3,7 @@ package dev.leasehold.migration;
 import static java.util.Objects.requireNonNull;
 import static java.util.concurrent.TimeUnit.NANOSECONDS;
 
+import dev.leasehold.internal.TransactionHook;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Condition;
 import java.util.concurrent.locks.Lock;
@@ -69,8 +70,10 @@ public class MigrationLock implements Lock {
    */
   @Override
   public void unlock() {
+    // If Spring's transaction kept only the new lock, a rival would take the old one and wait. The
+    // transaction's next lock() would then wait for that rival forever.
     try {
-      newLock.unlock();
+      ScopedValue.where(TransactionHook.RELEASES_AT_ONCE, true).run(newLock::unlock);
     } catch (RuntimeException | Error failure) {
       releaseOldAfter(failure);
       throw failure;

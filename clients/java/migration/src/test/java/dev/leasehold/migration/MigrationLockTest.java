@@ -13,7 +13,9 @@ import dev.leasehold.Leasehold;
 import dev.leasehold.LeaseholdException;
 import dev.leasehold.LockLostException;
 import dev.leasehold.LockOptions;
+import dev.leasehold.internal.TransactionHook;
 import dev.leasehold.testkit.RedisServer;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.Callable;
@@ -261,6 +263,47 @@ class MigrationLockTest {
 
       assertThatThrownBy(lock::tryLock).isInstanceOf(LeaseholdException.class);
       assertThat(oldLock.isLocked()).isFalse();
+    }
+  }
+
+  /** Stands in for the starter, in a transaction that has written and never ends. */
+  private static final class OpenTransaction implements TransactionHook, TransactionHook.Section {
+    @Override
+    public boolean isByHand() {
+      return true;
+    }
+
+    @Override
+    public Section begin(Hold hold, boolean isNew) {
+      return this;
+    }
+
+    @Override
+    public void end(Keeper keeper) {
+      keeper.keep();
+    }
+
+    @Override
+    public Duration waitLimit() {
+      return Duration.ofMinutes(1);
+    }
+
+    @Override
+    public boolean mayBlockOthers() {
+      return true;
+    }
+  }
+
+  @Test
+  void aTransactionDoesNotKeepOnlyTheNewLock() {
+    try (Leasehold ofSpring = Leasehold.connect(redis.url())) {
+      ofSpring.addListener(new OpenTransaction());
+      Lock lock = new MigrationLock(oldLock, ofSpring.getLock(name));
+
+      lock.lock();
+      lock.unlock();
+
+      assertThat(both.isLocked()).isFalse();
     }
   }
 
