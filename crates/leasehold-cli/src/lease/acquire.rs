@@ -365,11 +365,16 @@ impl<'a> LockClient<'a> {
         }
     }
 
+    /// Returns the time that counts against `--wait` so far.
+    pub fn waited(&self) -> Duration {
+        now().since(self.started)
+    }
+
     /// Returns the time until `--wait` elapses; `None` if it is unlimited.
     pub fn time_left(&self) -> Option<Duration> {
         match self.request.waiting.wait {
             Wait::Forever => None,
-            Wait::For(wait) => Some(wait.saturating_sub(now().since(self.started))),
+            Wait::For(wait) => Some(wait.saturating_sub(self.waited())),
         }
     }
 

@@ -42,7 +42,6 @@ pub async fn acquire_all(
     report: &mut RunReport,
 ) -> Result<(), Fault> {
     let plan = run.plan;
-    let started = now();
 
     // The `--min-hold` cooldown applies only once the command has finished its job, which clears
     // this flag. A release before that skips it.
@@ -76,7 +75,7 @@ pub async fn acquire_all(
             }
         };
 
-        report.waited = Some(now().since(started));
+        report.waited = Some(run.client.waited());
         // Only a pool has several leases, and it is the only name.
         for (position, lease) in (position..).zip(acquired?) {
             previous = held_lock(plan, run.client.store, &lease);
