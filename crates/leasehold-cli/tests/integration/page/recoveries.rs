@@ -23,9 +23,13 @@ struct Scenario {
 
 impl Scenario {
     fn new(url: &str) -> Scenario {
+        Scenario::with_serve_url(url, url)
+    }
+
+    fn with_serve_url(url: &str, serve_url: &str) -> Scenario {
         let dir = TestDir::new();
         Scenario {
-            serve: ServeProcess::start(&dir, dir.leasehold(&["serve", "--url", url])),
+            serve: ServeProcess::start(&dir, dir.leasehold(&["serve", "--url", serve_url])),
             url: url.to_owned(),
             dir,
         }
@@ -334,18 +338,21 @@ fn start_two_nodes() -> ([RedisServer; 2], String) {
     (nodes, url)
 }
 
-/// Checks a failover to a standby that lacks both locks. `around` gets the job and the failover.
-fn check_postgres_failover(around: impl FnOnce(&Scenario, &Process, &dyn Fn())) {
+/// Checks a failover to a standby that lacks both locks. `around` gets the job, the proxy that only
+/// `serve` uses, and the failover.
+fn check_postgres_failover(around: impl FnOnce(&Scenario, &Process, &Proxy, &dyn Fn())) {
     let primary = PostgresServer::start();
     let proxy = Proxy::for_port(primary.port());
-    let url = (primary.url()).replace(&primary.port().to_string(), &proxy.port().to_string());
-    let scenario = Scenario::new(&url);
+    let serve_proxy = Proxy::for_port(proxy.port());
+    let [url, serve_url] = [&proxy, &serve_proxy]
+        .map(|it| (primary.url()).replace(&primary.port().to_string(), &it.port().to_string()));
+    let scenario = Scenario::with_serve_url(&url, &serve_url);
     scenario.ping();
     let standby = primary.start_standby("standby");
     standby.stop_replication();
 
     scenario.check_loss(|job| {
-        around(&scenario, job, &|| {
+        around(&scenario, job, &serve_proxy, &|| {
             standby.query("SELECT pg_promote()");
             proxy.redirect_to(standby.port());
             proxy.reset_connections();
@@ -355,7 +362,7 @@ fn check_postgres_failover(around: impl FnOnce(&Scenario, &Process, &dyn Fn())) 
 
 #[test]
 fn postgres_failover_waits_for_a_holder_that_is_late() {
-    check_postgres_failover(|scenario, job, fail_over| {
+    check_postgres_failover(|scenario, job, _, fail_over| {
         job.signal("STOP");
         fail_over();
         scenario.expect_pending("job");
@@ -365,11 +372,18 @@ fn postgres_failover_waits_for_a_holder_that_is_late() {
 
 #[test]
 fn postgres_failover_is_noticed_after_its_recovery() {
-    check_postgres_failover(|scenario, _, fail_over| {
-        scenario.serve.process.signal("STOP");
+    check_postgres_failover(|scenario, _, serve_proxy, fail_over| {
+        serve_proxy.reject_connections(true);
+        serve_proxy.reset_connections();
+        wait_for("the outage", || {
+            scenario.serve.event("")["store"]["down_since"].as_u64()
+        });
+
+        // Only a restore that is clearly later than the last poll proves the loss.
+        std::thread::sleep(Duration::from_millis(500));
         fail_over();
         scenario.ping();
-        scenario.serve.process.signal("CONT");
+        serve_proxy.reject_connections(false);
     });
 }
 
