@@ -13,6 +13,7 @@ from django.utils.functional import lazystr
 import leasehold_lock
 from conformance.ports import free_port
 from conftest import redis_server
+from leasehold_lock._agent import Agent
 
 
 class OwnRedis(redis.Redis):
@@ -77,6 +78,11 @@ def test_a_false_value_selects_the_default_store(
 
 
 @pytest.mark.parametrize("value", [None, ""])
-def test_a_missing_url_is_an_error(name: str, value: str | None) -> None:
+def test_a_missing_url_is_an_error(
+    monkeypatch: pytest.MonkeyPatch, name: str, value: str | None
+) -> None:
+    # The agent of an earlier test may still run, with that test's LEASEHOLD_URL.
+    monkeypatch.setattr("leasehold_lock._locks.own_agent", Agent())
+
     with pytest.raises(leasehold_lock.InvalidRequest, match=r"LEASEHOLD_URL.*sqlite:.*memory:"):
         leasehold_lock.connect(value).lock(name).acquire()
