@@ -305,7 +305,8 @@ class Interpreter:
     async def _bulk(self, step: Step, customer: int) -> None:
         self._seen.add(customer)
         is_synchronized = step.variant == "synchronized"
-        if not is_synchronized and customer in self.entities:
+        entity = self.entities.get(customer)
+        if entity is not None and not (is_synchronized and self.layer.is_managed(entity)):
             self._written_in_bulk.add(customer)
         await self.layer.add_in_bulk(customer, is_synchronized=is_synchronized)
 
