@@ -146,7 +146,7 @@ final class Interpreter {
     template.executeWithoutResult(status -> {
       Runnable body = () -> run(step.body(), scope);
       if (status.isNewTransaction()) {
-        observer.inNewTransaction(step.isolation(), body);
+        observer.inNewTransaction(step.isolation(), step.commits(), body);
       } else {
         if (status.hasSavepoint()) {
           observer.noteSavepoint();
@@ -162,13 +162,13 @@ final class Interpreter {
 
   private void lock(Step.Lock step, Scope scope) {
     long account = scope.account();
+    if (step.argument() == Argument.MANAGED) {
+      observer.noteWork(Operation.READ, account, scope.isLocked());
+    }
     Account entity =
         step.argument() == Argument.ONLY_ID
             ? null
             : ((JpaLedger) ledger).load(step.argument(), account);
-    if (step.argument() == Argument.MANAGED) {
-      observer.noteWork(Operation.READ, account, scope.isLocked());
-    }
     beforeLock.accept(account);
 
     Runnable body = () -> run(step.body(), new Scope(account, true, entity));

@@ -28,6 +28,7 @@ final class Observer {
 
   private boolean hasUsedSharedAccount;
   private boolean hasOtherCommitted;
+  private boolean hasInnerCommitted;
   private boolean hasFilteredOrBulkUpdated;
 
   private record Held(long account, boolean isByHand) {}
@@ -55,7 +56,7 @@ final class Observer {
     this.ledger = ledger;
   }
 
-  void inNewTransaction(Isolation isolation, Runnable body) {
+  void inNewTransaction(Isolation isolation, boolean commits, Runnable body) {
     Transaction transaction = new Transaction();
     transaction.locksAtBegin = Set.copyOf(locks);
     transaction.isRepeatableRead =
@@ -65,6 +66,12 @@ final class Observer {
     transactions.push(transaction);
     body.run();
     transactions.pop();
+
+    // To a suspended transaction and its session, this one is another writer.
+    if (commits && !transaction.written.isEmpty() && !transactions.isEmpty()) {
+      hasInnerCommitted = true;
+      noteLaterCommit();
+    }
   }
 
   void noteWork(Operation operation, long account, boolean isLocked) {
@@ -113,6 +120,10 @@ final class Observer {
 
   void noteOtherCommit() {
     hasOtherCommitted = true;
+    noteLaterCommit();
+  }
+
+  private void noteLaterCommit() {
     noteIf(
         transactions.stream().anyMatch(transaction -> transaction.hasSnapshotOfFence),
         Limit.SNAPSHOT_AT_THE_FENCE);
@@ -141,7 +152,7 @@ final class Observer {
     return () -> {
       locks.push(new Held(account, step.style() == Style.BLOCK));
       if (joined == null && step.style().isTransactional()) {
-        inNewTransaction(Isolation.DEFAULT, work);
+        inNewTransaction(Isolation.DEFAULT, /* commits= */ true, work);
       } else {
         work.run();
       }
@@ -154,8 +165,8 @@ final class Observer {
         program.library() == Library.MYBATIS
             && transactions.peek() instanceof Transaction current
             && current.hasUsedTable;
-    hadOutdatedData |=
-        (hasEntities || hasMybatisCache) && hasUsedSharedAccount && hasOtherCommitted;
+    boolean mayLackCommit = hasInnerCommitted || (hasUsedSharedAccount && hasOtherCommitted);
+    hadOutdatedData |= (hasEntities || hasMybatisCache) && mayLackCommit;
 
     if (hasEntities && hasFilteredOrBulkUpdated) {
       limits.add(Limit.FILTERED_OR_BULK_UPDATED_SESSION);
