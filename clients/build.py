@@ -5,8 +5,6 @@ Tests that run concurrently share one build. Each calls this first: one builds w
 wait, and no later call rewrites the files that a test is running.
 """
 
-from __future__ import annotations
-
 import argparse
 import fcntl
 import os

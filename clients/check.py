@@ -20,8 +20,6 @@ Both need `leasehold` in the PATH or in LEASEHOLD_PROGRAM,
 and without `--store` also `redis-server`.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

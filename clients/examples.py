@@ -7,8 +7,6 @@ are replaced by today's, so it does not matter how today's pages and tests are a
 Run this with the Python of the test environment, and name the binary in LEASEHOLD_PROGRAM.
 """
 
-from __future__ import annotations
-
 import argparse
 import shlex
 import shutil

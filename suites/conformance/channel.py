@@ -4,8 +4,6 @@ A *driver* is the program that performs the suite's commands with the client und
 without an `id` is an event. Once the stream ends, every request gets an error as its answer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

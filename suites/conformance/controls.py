@@ -4,8 +4,6 @@
 with its bug would test nothing.
 """
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass
 from pathlib import Path

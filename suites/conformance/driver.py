@@ -5,8 +5,6 @@ answers have `left_ms`, for how long the client believes that it holds the lock,
 time `at`. A client *signals* a loss if it reports it unasked.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from asyncio.subprocess import Process

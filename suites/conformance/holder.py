@@ -1,7 +1,5 @@
 """The suite's side of the holder protocol: one process per lock, as `check.py --help` describes."""
 
-from __future__ import annotations
-
 import asyncio
 from asyncio.subprocess import Process
 

@@ -1,7 +1,5 @@
 """The suite's side of `nest` and `enter`: a block of a driver that waits for a second lock."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Reserves ports for the servers that tests start."""
 
-from __future__ import annotations
-
 import atexit
 import secrets
 import socket

@@ -1,7 +1,5 @@
 """Starts the servers of all Python tests. `system` has what depends on the operating system."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

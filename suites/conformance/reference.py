@@ -10,8 +10,6 @@ deadlines by sending `check`.
 To read the correct client, take each `bug(…)` as false.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import os

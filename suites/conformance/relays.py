@@ -5,8 +5,6 @@ client. In the agent's answers, `for_ms` says how long a lock is guaranteed, cou
 request was sent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

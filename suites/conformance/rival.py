@@ -4,8 +4,6 @@ The rival shows when the client under test has really lost or released a lock: o
 rival get it.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from .channel import Channel

@@ -5,8 +5,6 @@ suite starts (`socket`). A scenario's `needs` restrict its variants. Its *contro
 deliberate bugs that it must catch.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import tempfile

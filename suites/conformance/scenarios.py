@@ -18,8 +18,6 @@ loss by itself. `LIMIT` is a generous timeout in seconds.
 
 # ruff: noqa: D401 (the docstring of a scenario describes a situation)
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

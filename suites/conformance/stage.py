@@ -6,8 +6,6 @@ another agent. A scenario may also need two relays: the *tap* between the client
 the *gate* between that agent and the store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from asyncio.subprocess import Process

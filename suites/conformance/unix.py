@@ -1,7 +1,5 @@
 """Processes and sockets on Linux and macOS. `windows.py` offers the same functions."""
 
-from __future__ import annotations
-
 import sys
 
 assert sys.platform != "win32"

@@ -1,7 +1,5 @@
 """How a scenario fails or is skipped, how long it waits, and what all modules share."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

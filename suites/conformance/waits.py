@@ -6,8 +6,6 @@ its language can write one, and how certain its client is that such a wait block
 
 # ruff: noqa: D401 (the docstring of a scenario describes a situation)
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Each process starts in a job, which lists its descendants. A launcher, such as t
 virtual environment, is frozen and killed together with its child.
 """
 
-from __future__ import annotations
-
 import sys
 
 assert sys.platform == "win32"

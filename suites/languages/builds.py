@@ -1,7 +1,5 @@
 """Builds the clients. Their own tests share these builds, and may be running."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -4,8 +4,6 @@ To replay a failure, run the long test with `LEASEHOLD_SEED` set to its seed. To
 checkout of the client, add `-o "pythonpath=. .. CHECKOUT/clients/python/src"`.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import re

@@ -1,7 +1,5 @@
 """Under `leasehold entrypoint`, a lock is free as soon as its program is gone."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

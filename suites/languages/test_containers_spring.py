@@ -1,7 +1,5 @@
 """The container tests for Spring, whose starts take long enough for a group of their own."""
 
-from __future__ import annotations
-
 import pytest
 
 from builds import build_client

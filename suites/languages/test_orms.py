@@ -1,7 +1,5 @@
 """The same scenarios through every data layer of Python, Node.js, Go and Rust, on its databases."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The guide's payment is made exactly once, wherever it is interrupted before its retry."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Iterator

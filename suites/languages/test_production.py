@@ -1,7 +1,5 @@
 """The two services of the manual's page on production share an account, and lose no update."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -4,8 +4,6 @@ The guide's code runs beside a module `exports`. Each attempt of an account appe
 account's file several times, so that attempts which overlap interleave there.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

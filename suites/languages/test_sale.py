@@ -1,7 +1,5 @@
 """Buyers in five languages sell one stock while their lock fails. Only fences keep it right."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

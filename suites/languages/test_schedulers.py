@@ -4,8 +4,6 @@ An instance reads its schedule from `SECONDS`, the first field of a cron express
 a schedule that fires a second later.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -7,8 +7,6 @@ counter for it. The Rust example adds by itself and reports its count at its exi
 one that is not killed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """The SQL servers of the tests."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """A plugin for pytest: the timeouts, the environment and the Redis server of the tests."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Generator, Iterator
 from pathlib import Path

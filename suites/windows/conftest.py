@@ -1,7 +1,5 @@
 """The machine, the stores and the wheel of the Windows tests. README.md names the variables."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

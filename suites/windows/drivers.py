@@ -1,7 +1,5 @@
 """The tests that the clients for Go, Java and Node.js share. Each has a fixture `driver`."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

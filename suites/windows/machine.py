@@ -1,7 +1,5 @@
 """Runs Windows programs: natively on Windows, and elsewhere under Wine."""
 
-from __future__ import annotations
-
 import json
 import os
 import queue

@@ -1,7 +1,5 @@
 """The other commands on Windows, and the files that they read."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import shutil

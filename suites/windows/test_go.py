@@ -1,7 +1,5 @@
 """The Go client on Windows."""
 
-from __future__ import annotations
-
 import pytest
 
 from conftest import CLIENTS

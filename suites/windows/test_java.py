@@ -1,7 +1,5 @@
 """The Java client on Windows, from its jars."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

@@ -1,7 +1,5 @@
 """The Node.js client on Windows, installed from its packed files."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

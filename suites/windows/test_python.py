@@ -1,7 +1,5 @@
 """The Python client on Windows, installed from its wheel."""
 
-from __future__ import annotations
-
 import sys
 import textwrap
 from pathlib import Path

@@ -5,8 +5,6 @@ separate agent, gets that lock. Each process of the tree keeps a socket to the t
 test sees its exit at once.
 """
 
-from __future__ import annotations
-
 import json
 import select
 import socket

@@ -1,7 +1,5 @@
 """What the files `test_compatibility_*.py` share. They use the names that the manual shows."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from leasehold_lock import Duration, Lock

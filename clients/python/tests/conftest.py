@@ -1,7 +1,5 @@
 """The processes of the tests. Each ends with its test."""
 
-from __future__ import annotations
-
 import os
 import queue
 import signal

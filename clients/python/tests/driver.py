@@ -3,8 +3,6 @@
 suites/conformance/README.md describes the commands. Each hold is a `with` or `async with` block.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import gc

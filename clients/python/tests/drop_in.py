@@ -1,7 +1,5 @@
 """A Redis with outages, and one way to call the blocking and the async locks for redis-py."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

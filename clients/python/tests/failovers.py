@@ -1,7 +1,5 @@
 """Two ways to move to a new primary, while the old one keeps its clients and accepts writes."""
 
-from __future__ import annotations
-
 import select
 import socket
 import subprocess

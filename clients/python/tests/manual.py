@@ -4,8 +4,6 @@ A block with comments of the form `# prints: TEXT` must print exactly those line
 block prints is returned, so that a test can tell which `except` branches ran.
 """
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import io

@@ -4,8 +4,6 @@ Each way acquires `nest.outer`, and waits for the inner lock in `nest.take`. It 
 that ends the outer hold from elsewhere.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import threading

@@ -1,7 +1,5 @@
 """`acquire()` and `release()`, callbacks, decorators, durations, errors and log records."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import pickle

@@ -1,7 +1,5 @@
 """How a client finds its agent, and what it does if that is killed, frozen or replaced."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Locks in asyncio: a loss cancels the body, and a task may be cancelled at every await."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

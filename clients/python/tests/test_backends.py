@@ -1,7 +1,5 @@
 """An application under `opentelemetry-instrument` reports to a real Prometheus and Jaeger."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

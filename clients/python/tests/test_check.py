@@ -1,7 +1,5 @@
 """The conformance suite: this package passes it, and each scenario catches its broken clients."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

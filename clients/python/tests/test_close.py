@@ -1,7 +1,5 @@
 """What becomes of the agent's connections to the store when a client is closed."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The lock that takes the place of the one in `redis.asyncio`."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from contextlib import suppress

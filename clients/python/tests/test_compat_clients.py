@@ -1,7 +1,5 @@
 """Which clients of redis-py get our lock, and that all others get a working lock of redis-py."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Random sequences of calls give the same results with our locks as with those of redis-py."""
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

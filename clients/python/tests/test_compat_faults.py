@@ -1,7 +1,5 @@
 """The locks for redis-py under contention, outages and lagging replicas."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The lock that takes the place of redis-py's."""
 
-from __future__ import annotations
-
 import gc
 import math
 import os

@@ -3,8 +3,6 @@
 A change that breaks them breaks users' programs.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from unittest.mock import Mock

@@ -3,8 +3,6 @@
 A change that breaks them breaks users' programs.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Rotated passwords and TLS opt-outs."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import subprocess

@@ -3,8 +3,6 @@
 Each program waits for a lock that it holds. They mostly sleep, so they all run at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The defaults that `connect()` takes for the options of its locks."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import time

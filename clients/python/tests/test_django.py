@@ -1,7 +1,5 @@
 """A lock inside Django's `atomic()`. `suites/languages` tries the fence."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 import unittest

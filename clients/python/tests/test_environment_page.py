@@ -1,7 +1,5 @@
 """The manual's list of environment variables is complete."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The code of an agent's error decides what happens, whatever its text says."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 import threading

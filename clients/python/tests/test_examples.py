@@ -1,7 +1,5 @@
 """Each example runs as a user would run it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Forks, signals, and processes that are killed or stopped. Safety itself is in `test_check.py`."""
 
-from __future__ import annotations
-
 import os
 import pty
 import signal

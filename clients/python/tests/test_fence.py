@@ -1,7 +1,5 @@
 """What a lock protects refuses the writes of a late holder."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from contextlib import closing

@@ -1,7 +1,5 @@
 """What `held.fence(transaction)` accepts and rejects. `suites/languages` tries each ORM."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sqlite3

@@ -1,7 +1,5 @@
 """How `held.fence(database, function)` treats a function that is lazy, or that rolls back."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """Programs under the monkey patches of gevent and eventlet."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

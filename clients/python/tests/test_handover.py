@@ -1,7 +1,5 @@
 """Locks that change hands: detached and resumed, or freed after their agent has died."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

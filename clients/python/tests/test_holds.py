@@ -1,7 +1,5 @@
 """A hold's state is right: after a wait, a pause, a release, a fork or a garbage collection."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

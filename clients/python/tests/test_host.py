@@ -1,7 +1,5 @@
 """Hosts that lack a part of the system, as small containers do."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 A stand-in for cargo keeps these tests quick. `cargo xtask test --long install` compiles.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

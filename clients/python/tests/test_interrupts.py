@@ -1,7 +1,5 @@
 """A signal handler may raise at any point. The caller gets its exception, and no lock leaks."""
 
-from __future__ import annotations
-
 import pytest
 
 from conftest import LIMIT, Start

@@ -1,7 +1,5 @@
 """Jobs that run in a thread or in a forked child, and those that are cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Semaphores, read-write locks, several locks at once, and elections."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """Properties of the state machine of a hold. `test_lease_cases.py` has the single cases."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Plays the cases of `suites/conformance/leases.txt`, which all clients share."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from math import inf
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Locks as a program uses them: `with`, `try_acquire`, decorators, options, errors."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import pickle

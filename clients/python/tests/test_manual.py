@@ -3,17 +3,18 @@
 `suites/languages` runs the jobs guide, the fencing guide and the page on production.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from textwrap import dedent
 
+import psycopg
 import redis
 
 from conformance.ports import free_port
 from conftest import LIMIT, Start, redis_server
+from leasehold_lock import POSTGRES_FENCE_TABLE
 from manual import blocks
+from testkit.databases import postgres_server
 
 TESTS = Path(__file__).parent
 DOCS = TESTS.parents[2] / "docs"
@@ -43,6 +44,28 @@ def run(start: Start, url: str, page: str, *, before: str = "", after: str = "")
 
 def test_the_readme_runs(start: Start, url: str) -> None:
     run(start, url, read("../clients/python/README.md"))
+
+
+def test_the_function_of_the_main_readme_is_fenced(start: Start, url: str) -> None:
+    after = """
+        import pytest
+
+        withdraw(7, 10)
+
+        with psycopg.connect(shop) as newer_holder:
+            newer_holder.execute("UPDATE leasehold_fence SET token = token * 2")
+        with pytest.raises(leasehold_lock.Lost):
+            withdraw(7, 10)
+    """
+
+    with postgres_server() as shop, psycopg.connect(shop, autocommit=True) as database:
+        database.execute(POSTGRES_FENCE_TABLE)
+        database.execute("CREATE TABLE account AS SELECT 7 AS id, 100 AS balance")
+        page = read("../README.md").replace("dbname=shop", shop)
+
+        run(start, url, page, before=f"shop = {shop!r}", after=after)
+
+        assert database.execute("SELECT balance FROM account").fetchall() == [(90,)]
 
 
 def test_the_python_page_runs(start: Start, url: str) -> None:

@@ -1,7 +1,5 @@
 """What surrounds an agent: a fallback, other users, other containers, an older program."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Pools. The conformance suite has their stale grants, tickets, and dead agents."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import pickle

@@ -1,7 +1,5 @@
 """The messages of `docs/internals/protocol.md`, as a client in another language sends them."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

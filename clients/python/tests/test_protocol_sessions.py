@@ -1,7 +1,5 @@
 """A session with the agent through outages, losses, signals and large requests."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

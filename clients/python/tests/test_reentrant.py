@@ -1,7 +1,5 @@
 """Each entry of a re-entrant lock has its own handle, which cannot end an outer entry."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """`AsyncHeld.shield` keeps the lock until its work has ended."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """Uses of a lock that would leave the work unprotected, and correct ones that resemble them."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import AsyncIterator, Callable, Iterator

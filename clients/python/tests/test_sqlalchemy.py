@@ -1,7 +1,5 @@
 """What `held.fence(session)` does with the entities that the session has loaded before."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from datetime import UTC, datetime

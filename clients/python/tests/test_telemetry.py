@@ -1,7 +1,5 @@
 """Listeners, and the spans and metrics that the OpenTelemetry SDK receives."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

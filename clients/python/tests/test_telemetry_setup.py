@@ -1,7 +1,5 @@
 """Telemetry counts right however it is set up. Each test has its own process and global SDK."""
 
-from __future__ import annotations
-
 import textwrap
 
 import pytest

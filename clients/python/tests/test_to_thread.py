@@ -1,7 +1,5 @@
 """`AsyncHeld.to_thread` keeps the lock until its thread has finished."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Python, with own agents and a shared one, `leasehold run`, and a service in Rust: one counter."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

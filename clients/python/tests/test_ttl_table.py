@@ -4,8 +4,6 @@ Each holder has its own proxy, and its outage begins at another time before a re
 long ones because the table leaves no time for a stall of the machine.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import threading

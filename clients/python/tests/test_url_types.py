@@ -1,7 +1,5 @@
 """What `connect()` does with a URL that is no string."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Servers and pools that fork their workers."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import signal

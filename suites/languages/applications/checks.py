@@ -1,7 +1,5 @@
 """The two checks of a program, and the named exceptions to them, which the manual lists too."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace

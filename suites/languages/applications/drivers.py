@@ -1,7 +1,5 @@
 """PyMySQL and psycopg, whose entities are plain copies of rows."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Runs a program on a layer, and records its results and what the checks need to know about it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What the interpreter needs of a driver or an ORM."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager

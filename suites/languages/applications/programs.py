@@ -1,7 +1,5 @@
 """Programs as trees of steps: how a seed makes one, and how to make one shorter."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from random import Random

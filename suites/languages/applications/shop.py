@@ -1,7 +1,5 @@
 """The database of the generated programs, and the other connection that commits between steps."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any
 

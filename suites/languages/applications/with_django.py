@@ -1,7 +1,5 @@
 """Django, at MySQL's own default of `REPEATABLE READ` there."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, override

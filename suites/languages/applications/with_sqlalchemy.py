@@ -1,7 +1,5 @@
 """SQLAlchemy's session, with and without asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Ends a program in a container, and measures how soon a waiter outside gets its lock."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import select

@@ -1,7 +1,5 @@
 """The drivers for asyncio."""
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """The test's own view of the database that a teller uses."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Iterator

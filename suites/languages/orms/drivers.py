@@ -1,7 +1,5 @@
 """The synchronous drivers."""
 
-from __future__ import annotations
-
 import importlib
 import sqlite3
 from collections.abc import Callable

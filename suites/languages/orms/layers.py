@@ -1,7 +1,5 @@
 """The table of data layers."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal
 

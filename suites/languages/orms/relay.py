@@ -1,7 +1,5 @@
 """A TCP relay that stops a connection to the database before any one of its messages."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from contextlib import suppress

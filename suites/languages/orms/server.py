@@ -1,7 +1,5 @@
 """The database of the Python teller, and what its layers have in common."""
 
-from __future__ import annotations
-
 import os
 from typing import Any, cast
 from urllib.parse import urlsplit

@@ -3,8 +3,6 @@
 Each data layer is a class with one method per scenario, which may be asynchronous.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import io

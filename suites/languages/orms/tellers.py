@@ -25,8 +25,6 @@ It then reports the `outcome`: `done`, `stale`, `lost`, `invalid` or `failed`. E
 SIGINT cancels the command. Except in Rust, the report has all `warnings` so far.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import queue

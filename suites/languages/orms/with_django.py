@@ -1,7 +1,5 @@
 """Django, whose two aliases are separate connections to one database."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import django

@@ -1,7 +1,5 @@
 """SQLAlchemy's sessions and connections, with and without asyncio."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -9,8 +9,6 @@ command per line:
 - `guide EXAMPLE` runs code of the fencing guide. The outcome is `done` or `stale`.
 """
 
-from __future__ import annotations
-
 import os
 import queue
 import signal

@@ -1,7 +1,5 @@
 """Makes two buyers hold one lock, and records what they report."""
 
-from __future__ import annotations
-
 import itertools
 import signal
 from concurrent.futures import ThreadPoolExecutor, wait

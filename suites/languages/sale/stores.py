@@ -1,7 +1,5 @@
 """The stores that have the stock and the ledger, and the Redis server that has the lock."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Finds the agent, or starts one."""
 
-from __future__ import annotations
-
 import _thread  # gevent and eventlet patch `threading.RLock`, but not its C original
 from contextlib import AbstractContextManager, suppress
 

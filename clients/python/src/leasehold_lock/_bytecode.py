@@ -1,7 +1,5 @@
 """Reads from CPython's frames and bytecode how a lock is entered, and whether a result is used."""
 
-from __future__ import annotations
-
 import contextlib
 from dis import Instruction, get_instructions, opname
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR, CO_ITERABLE_COROUTINE

@@ -1,7 +1,5 @@
 """The holders and waiters of a lock, as `leasehold inspect` shows them."""
 
-from __future__ import annotations
-
 import dataclasses
 from dataclasses import dataclass
 from typing import Any

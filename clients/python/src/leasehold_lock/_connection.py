@@ -12,8 +12,6 @@ A `Lease` is the state machine of one hold. It is watched if the client refreshe
 timer, to report a loss unasked. The cited rules are those of `suites/conformance/rules.md`.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import itertools

@@ -1,7 +1,5 @@
 """Lets a method work both with and without `await`."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from functools import cached_property
 from typing import Any

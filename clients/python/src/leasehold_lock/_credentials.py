@@ -1,7 +1,5 @@
 """Supplies the agent with fresh credentials whenever it connects to the store."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 from math import inf

@@ -4,8 +4,6 @@ Another decorator may hide that the function is asynchronous or a generator. The
 before the body has run, so the result decides what happens.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect

@@ -5,8 +5,6 @@ event loop if no listener can block. Only our metrics qualify, and our spans if 
 batch.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import os

@@ -3,8 +3,6 @@
 Released before the commit, the lock would let the next holder read the old data.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys

@@ -1,7 +1,5 @@
 """Elections: one process leads, and all others know which."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Generator
 from typing import cast
 

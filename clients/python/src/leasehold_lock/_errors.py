@@ -1,7 +1,5 @@
 """The errors of this package. Each is also the built-in error that Python code expects."""
 
-from __future__ import annotations
-
 from ._claims import ClaimInfo
 
 

@@ -5,8 +5,6 @@ holder that has written. For a Redis value, the key `KEY:fence` has them. The st
 are copies of those in the Rust library, and a test compares them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ A caller that discards that result can never await it, so the call raises inside
 result that is kept may still be awaited until the hold ends, so it fails only then.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial

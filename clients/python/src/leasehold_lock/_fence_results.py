@@ -6,8 +6,6 @@ that roll back after an error, that report errors late, or that are test doubles
 whose result shows no write gets one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from ._drivers import Execute, Transaction, is_mock, is_pipelined, row_count

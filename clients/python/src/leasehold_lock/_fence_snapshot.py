@@ -4,8 +4,6 @@ That check reads, and so takes a snapshot if there is none, which would hide lat
 application. A rollback to a savepoint drops it, unless the transaction had used InnoDB before.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import cast
 

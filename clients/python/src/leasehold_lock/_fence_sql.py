@@ -1,7 +1,5 @@
 """What all steps of a fence use: their type, SQL literals, and the search of a driver's errors."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Generator
 from itertools import batched

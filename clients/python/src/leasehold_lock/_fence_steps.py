@@ -7,8 +7,6 @@ Some checks for a transaction need a statement that fails, and the caller's func
 that with a rollback. So each such check also finds out whether the transaction outlasts an error.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 

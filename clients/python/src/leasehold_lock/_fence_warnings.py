@@ -1,7 +1,5 @@
 """Warns once for each function of a fence, so that a harmless one hides no harmful one."""
 
-from __future__ import annotations
-
 import inspect
 from functools import partial
 from typing import Any

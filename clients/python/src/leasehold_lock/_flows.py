@@ -8,8 +8,6 @@ A yielded call resumes the flow when it is done or at `call.until`, so it may ha
 grant is stale if it has expired, or nearly, by the time that this process reads it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress

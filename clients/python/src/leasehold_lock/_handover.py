@@ -3,8 +3,6 @@
 Each operation is a `Flow`: a generator that yields the calls whose responses it waits for.
 """
 
-from __future__ import annotations
-
 from math import ceil
 
 from . import _protocol as protocol

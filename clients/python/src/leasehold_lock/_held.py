@@ -4,8 +4,6 @@ Both wrap a `Hold`, which has the state. Their operations are written once, as a
 that yields what it waits for. `run` waits by blocking, and `run_async` by awaiting.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import sys

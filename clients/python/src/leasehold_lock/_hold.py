@@ -7,8 +7,6 @@ to wait for, so that threads and tasks can share it. The cited rules are those o
 `suites/conformance/rules.md`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import os

@@ -1,7 +1,5 @@
 """Finds the classes of other libraries, without importing any of them."""
 
-from __future__ import annotations
-
 import sys
 
 

@@ -10,8 +10,6 @@ to a `check`. A watched hold sends checks on a timer, which is called refreshing
 only when the user asks. Instants and durations are in seconds.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 WAITING = "waiting"

@@ -1,7 +1,5 @@
 """The public listener for attempts and holds, and the events that it receives."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Generator
 from concurrent.futures import Future

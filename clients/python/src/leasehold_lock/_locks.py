@@ -1,7 +1,6 @@
 """The locks of one store."""
 
-from __future__ import annotations
-
+import builtins
 import os
 from collections.abc import Iterable
 from typing import Any, Unpack
@@ -132,7 +131,7 @@ class Locks:
 
         return DetachedLock(self._scope, "detached lock", request, {})
 
-    def list(self) -> list[LockInfo]:
+    def list(self) -> builtins.list[LockInfo]:
         """Return every lock that is held or waited for; on Redis, up to a second late."""
         return [LockInfo.read(lock) for lock in self._send_request("list", {})["locks"]]
 

@@ -1,7 +1,5 @@
 """The members of a pool of locks. `_pool.py` is unrelated: it has the connections."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from numbers import Integral
 

@@ -1,7 +1,5 @@
 """The options of a lock, and their conversion to the fields of a request."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Finds the `leasehold` binary."""
 
-from __future__ import annotations
-
 import os
 import sys
 import sysconfig

@@ -1,7 +1,5 @@
 """The agent's messages: one JSON object a line. `docs/internals/protocol.md` describes them."""
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Mapping

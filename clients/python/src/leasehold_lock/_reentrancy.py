@@ -1,7 +1,5 @@
 """Finds the hold that a lock with `reentrant=True` enters again."""
 
-from __future__ import annotations
-
 import weakref
 from typing import Any
 

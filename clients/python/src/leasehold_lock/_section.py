@@ -9,8 +9,6 @@ frame. A weak reference to the exit function also shows when a `with` statement 
 having run it: see `_on_dropped`. The cited rules are those of `suites/conformance/rules.md`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dis

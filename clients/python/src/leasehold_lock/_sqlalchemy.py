@@ -1,7 +1,5 @@
 """Keeps a session of SQLAlchemy from using the entities that it loaded before a fence."""
 
-from __future__ import annotations
-
 import sys
 from collections import defaultdict
 from typing import Any

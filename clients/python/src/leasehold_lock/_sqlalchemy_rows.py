@@ -4,8 +4,6 @@ It sends one query for each mapped class and each loaded relationship. Those run
 connection, where a filter from a `do_orm_execute` event cannot hide a row.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence

@@ -4,8 +4,6 @@ A flow is a generator that yields what it has to wait for: a `Call` to the agent
 number of seconds. `_threads.run` runs the same flows by blocking.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from _thread import get_ident

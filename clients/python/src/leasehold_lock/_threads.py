@@ -4,8 +4,6 @@ A flow is a generator that yields whatever it has to wait for. `run` waits by bl
 `_tasks.run_async` by awaiting, so the logic of each operation is written only once.
 """
 
-from __future__ import annotations
-
 import _thread
 import sys
 import threading

@@ -7,8 +7,6 @@ Having acquired a lock proves nothing: a generator, an exit stack or a handle ma
 a `with` statement whose frame is on the waiter's stack cannot end before the wait does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

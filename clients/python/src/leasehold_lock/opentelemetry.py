@@ -7,17 +7,13 @@
 `docs/operations/telemetry.md` defines the names.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from opentelemetry import trace
+
+# Old versions of the API have no metrics. Only an annotation needs this name.
+lazy from opentelemetry import metrics
 
 from ._listeners import add_listener, listeners, remove_listener
 from ._protocol import log
-
-if TYPE_CHECKING:
-    from opentelemetry import metrics
 
 __all__ = ["LeaseholdInstrumentor"]
 

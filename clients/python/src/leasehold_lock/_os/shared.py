@@ -1,7 +1,5 @@
 """What the modules of all systems use."""
 
-from __future__ import annotations
-
 import sys
 
 from .._errors import NoAgent

@@ -1,7 +1,5 @@
 """Windows: a connection is a named pipe, and the agent is a child with a hidden console."""
 
-from __future__ import annotations
-
 import sys
 
 assert sys.platform == "win32"

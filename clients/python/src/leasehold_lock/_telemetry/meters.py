@@ -1,7 +1,5 @@
 """The metrics of all locks."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Iterable

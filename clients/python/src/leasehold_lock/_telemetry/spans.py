@@ -1,7 +1,5 @@
 """A span for each wait and each hold."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ If it cannot, the lock uses redis-py's own methods. That is always safe, since b
 exclude each other. What only a request can show, `_waiter` finds out.
 """
 
-from __future__ import annotations
-
 import re
 from types import FunctionType, MethodType
 from typing import Any

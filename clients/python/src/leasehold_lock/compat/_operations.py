@@ -1,7 +1,5 @@
 """The methods of redis-py's lock, with its arguments and errors, for threads and for tasks."""
 
-from __future__ import annotations
-
 import math
 import sys
 import warnings

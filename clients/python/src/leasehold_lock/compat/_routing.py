@@ -4,8 +4,6 @@ After a failover, a pool may have connections to two servers, so one miss proves
 has several rounds. They differ in length, since a pool may hand out its connections in turn.
 """
 
-from __future__ import annotations
-
 import redis
 import redis.asyncio
 from redis import exceptions

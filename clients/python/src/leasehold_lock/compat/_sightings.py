@@ -5,8 +5,6 @@ outlasts both, so the client can look for it while the agent's request is in fli
 key, it has no copy on a promoted replica.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from . import _scripts as scripts

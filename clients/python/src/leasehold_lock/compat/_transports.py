@@ -5,8 +5,6 @@ a `Flow` could not receive. So it is written once as a coroutine, which awaits o
 `BlockingTransport` never suspends, so `complete` runs such a coroutine without an event loop.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Coroutine
 from concurrent.futures import Future

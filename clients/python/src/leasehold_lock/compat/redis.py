@@ -4,8 +4,6 @@ Use it as `Lock(client, "name")`, or as `client.lock("name", lock_class=Lock)`. 
 redis-py with the same name. `docs/clients/redis-py.md` lists the differences.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Any, Literal
 

@@ -1,7 +1,5 @@
 """Linux and macOS: a connection is a Unix socket, and the agent goes into the background."""
 
-from __future__ import annotations
-
 import sys
 
 assert sys.platform != "win32"

@@ -1,7 +1,5 @@
 """Starts an agent, which goes into the background."""
 
-from __future__ import annotations
-
 import sys
 
 assert sys.platform != "win32"

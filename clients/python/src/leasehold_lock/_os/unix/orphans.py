@@ -4,8 +4,6 @@ A worker such as RQ forks for each job, and waits only for that child. The job's
 child, and would stay as a zombie.
 """
 
-from __future__ import annotations
-
 import sys
 
 assert sys.platform != "win32"

@@ -1,7 +1,5 @@
 """The Unix sockets that connect to an agent, and the ways to wait for them."""
 
-from __future__ import annotations
-
 import sys
 
 assert sys.platform != "win32"
