@@ -31,7 +31,7 @@ pub fn run(root: &Path, options: &ReleaseOptions) -> io::Result<()> {
     let before = tree::tracked_text_files(root)?;
     let mut files = before.clone();
     if let Some(version) = &options.version {
-        version::set(&mut files, version)?;
+        version::set(&mut files, version, &today()?)?;
     }
     if let Some(owner) = &options.owner {
         require_go()?;
@@ -51,6 +51,18 @@ pub fn run(root: &Path, options: &ReleaseOptions) -> io::Result<()> {
 
     println!("changed {changed} files; review them with `git diff`");
     Ok(())
+}
+
+/// Returns the date in UTC, such as `2027-01-31`.
+fn today() -> io::Result<String> {
+    let output = Command::new("date").args(["-u", "+%F"]).output()?;
+    if !output.status.success() {
+        return Err(io::Error::other(format!(
+            "`date` ended with {}",
+            output.status
+        )));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).trim().into())
 }
 
 fn require_go() -> io::Result<()> {

@@ -30,10 +30,12 @@ fn find_section<'a>(changelog: &'a str, version: &str) -> io::Result<&'a str> {
         version
     };
 
+    // The title of a release has its date after the version.
     changelog
         .split("\n## ")
-        .find_map(|section| section.strip_prefix(heading)?.strip_prefix('\n'))
-        .map(str::trim)
+        .filter_map(|section| section.split_once('\n'))
+        .find(|(title, _)| title.split(' ').next() == Some(heading))
+        .map(|(_, notes)| notes.trim())
         .filter(|notes| !notes.is_empty())
         .ok_or_else(|| {
             io::Error::other(format!(
@@ -59,8 +61,9 @@ fn make_links_absolute(notes: &str, base_url: &str) -> String {
 mod tests {
     use super::*;
 
-    const TEXT: &str = "# Changelog\n\n## Unreleased\n\n- next\n\n## 1.0.10\n\n### Added\n\n- new\n\n\
-        ## 1.0.2\n\n## 1.0.1\n\n- old\n";
+    const TEXT: &str = "# Changelog\n\n## Unreleased\n\n- next\n\n\
+        ## 1.0.10 (2030-03-01)\n\n### Added\n\n- new\n\n\
+        ## 1.0.2 (2030-02-01)\n\n## 1.0.1 (2030-01-01)\n\n- old\n";
 
     #[test]
     fn release_gets_only_its_own_section() {

@@ -40,8 +40,8 @@ pub(super) fn is_candidate(version: &str) -> bool {
     version.contains("-rc.")
 }
 
-/// Sets the version, and names the unreleased section of the changelog after it.
-pub(super) fn set(files: &mut [TextFile], new: &str) -> io::Result<()> {
+/// Sets the version, and gives the unreleased section of the changelog that name and the `date`.
+pub(super) fn set(files: &mut [TextFile], new: &str, date: &str) -> io::Result<()> {
     let old = workspace_field(files, "version")?;
     if old == new {
         return Ok(());
@@ -72,7 +72,7 @@ pub(super) fn set(files: &mut [TextFile], new: &str) -> io::Result<()> {
         files,
         "CHANGELOG.md",
         "## Unreleased\n",
-        &format!("## {new}\n"),
+        &format!("## {new} ({date})\n"),
     );
     Ok(())
 }
@@ -126,6 +126,7 @@ mod tests {
     use crate::tree;
 
     const CURRENT: &str = env!("CARGO_PKG_VERSION");
+    const DATE: &str = "2030-01-31";
 
     #[test]
     fn dependencies_and_history_keep_their_version() {
@@ -139,13 +140,16 @@ mod tests {
         ];
         let mut files = [&others[..], &tree::text_files(&tree::root()).unwrap()].concat();
 
-        set(&mut files, "999.0.0-rc.1").unwrap();
-        set(&mut files, "999.0.0").unwrap();
+        set(&mut files, "999.0.0-rc.1", "2030-01-01").unwrap();
+        set(&mut files, "999.0.0", DATE).unwrap();
 
         assert_eq!(workspace_field(&files, "version").unwrap(), "999.0.0");
         assert_eq!(files[0].text, others[0].text);
         assert_eq!(files[1].text, others[1].text);
-        assert_eq!(files[2].text, format!("## 999.0.0\n## {CURRENT}\n"));
+        assert_eq!(
+            files[2].text,
+            format!("## 999.0.0 ({DATE})\n## {CURRENT}\n")
+        );
     }
 
     #[test]
@@ -153,7 +157,7 @@ mod tests {
         let mut files = tree::text_files(&tree::root()).unwrap();
         replace(&mut files, "pyproject.toml", CURRENT, "0.0.1");
 
-        let error = set(&mut files, "999.0.0").unwrap_err();
+        let error = set(&mut files, "999.0.0", DATE).unwrap_err();
 
         assert!(error.to_string().contains("pyproject.toml"), "{error}");
     }
@@ -180,7 +184,7 @@ mod tests {
             for new in &ASCENDING[index..] {
                 let mut files = files_at(old);
 
-                set(&mut files, new).unwrap();
+                set(&mut files, new, DATE).unwrap();
 
                 assert_eq!(workspace_field(&files, "version").unwrap(), *new);
             }
@@ -193,7 +197,7 @@ mod tests {
             for new in &ASCENDING[..index] {
                 let mut files = files_at(old);
 
-                let error = set(&mut files, new).unwrap_err().to_string();
+                let error = set(&mut files, new, DATE).unwrap_err().to_string();
 
                 assert!(error.contains(&format!("{old}, or a higher")), "{error}");
                 assert_eq!(workspace_field(&files, "version").unwrap(), *old);
