@@ -33,16 +33,37 @@ func TestFirstProgramOfThePageNeedsOnlyGoGet(t *testing.T) {
 	}
 }
 
+func TestTelemetryModuleNeedsOnlyGoGet(t *testing.T) {
+	t.Parallel()
+	const adapter = module + "/otelleasehold"
+	standIn := write(t, t.TempDir(), "leasehold", "never run")
+	shop := newProject(t, "package main\n\nimport _ \""+adapter+"\"\n", "linux-x86_64="+standIn)
+	// OpenTelemetry comes from the module cache, which has the layout of a proxy.
+	run(t, "../otelleasehold", nil, "go", "mod", "download")
+	cache := strings.TrimSpace(run(t, ".", nil, "go", "env", "GOMODCACHE"))
+	env := append(shop.env, "GOPROXY=file://"+shop.proxy+",file://"+filepath.Join(cache, "cache", "download"))
+
+	run(t, shop.dir, env, "go", "get", adapter)
+
+	imported := run(t, shop.dir, env, "go", "list", "-deps", "-f", "{{with .Module}}{{.}}{{end}}")
+	for _, want := range []string{adapter + " v0.1.0\n", module + " v0.1.0\n"} {
+		if !strings.Contains(imported, want) {
+			t.Errorf("the program does not import %q, but:\n%s", want, imported)
+		}
+	}
+}
+
 // A project is a user's module outside of the checkout, which gets its dependencies from a packed proxy.
 type project struct {
-	dir string
-	env []string
+	dir   string
+	proxy string
+	env   []string
 }
 
 func newProject(t *testing.T, source string, binaries ...string) project {
 	proxy := t.TempDir()
 	run(t, ".", nil, append([]string{"go", "run", "-race", "./pack", "-version", "0.1.0", proxy}, binaries...)...)
-	p := project{t.TempDir(), []string{
+	p := project{t.TempDir(), proxy, []string{
 		"GOPROXY=file://" + proxy, "GOSUMDB=off", "GOMODCACHE=" + t.TempDir(), "GOWORK=off",
 		"GOFLAGS=" + os.Getenv("GOFLAGS") + " -modcacherw",
 	}}

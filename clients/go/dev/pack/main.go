@@ -1,5 +1,6 @@
-// Pack writes a module proxy, for GOPROXY=file://DIRECTORY, with the client and with the module that
-// embeds the given binaries. `cargo xtask dist` and the release workflow run it in clients/go/dev.
+// Pack writes a module proxy, for GOPROXY=file://DIRECTORY, with the client, its adapter for
+// OpenTelemetry, and the module that embeds the given binaries. `cargo xtask dist` and the release
+// workflow run it in clients/go/dev.
 package main
 
 import (
@@ -19,10 +20,13 @@ import (
 )
 
 const (
-	clientModule = "github.com/OWNER/leasehold/clients/go"
+	clientModule    = "github.com/OWNER/leasehold/clients/go"
+	telemetryModule = clientModule + "/otelleasehold"
 	// binaryModule has a repository of its own, so that clones of this one contain no binaries.
 	binaryModule = "github.com/OWNER/leasehold-go-binary"
+
 	clientDir    = ".."
+	telemetryDir = "../otelleasehold"
 )
 
 // files maps the paths in a module to their contents.
@@ -30,7 +34,7 @@ type files map[string][]byte
 
 func main() {
 	log.SetFlags(0)
-	version := flag.String("version", "", "the version of both modules, such as 1.2.3")
+	version := flag.String("version", "", "the version of all modules, such as 1.2.3")
 	flag.Parse()
 	if flag.NArg() < 2 || strings.Contains(flag.Arg(0), "=") {
 		log.Fatalf("usage: go run ./pack -version VERSION DIRECTORY PLATFORM=BINARY...\nplatforms: %s", platformNames())
@@ -44,7 +48,12 @@ func pack(proxy, version string, binaries []string) error {
 	if !regexp.MustCompile(`^v[01]\.\d+\.\d+(-[0-9A-Za-z.-]+)?$`).MatchString(version) {
 		return fmt.Errorf("invalid version %q: expected one below 2.0.0, such as 1.2.3", version[1:])
 	}
-	client, err := clientFiles()
+
+	client, err := moduleFiles(clientModule, clientDir)
+	if err != nil {
+		return err
+	}
+	telemetry, err := telemetryFiles(version)
 	if err != nil {
 		return err
 	}
@@ -52,11 +61,32 @@ func pack(proxy, version string, binaries []string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(publish(proxy, clientModule, version, client), publish(proxy, binaryModule, version, binary))
+
+	return errors.Join(
+		publish(proxy, clientModule, version, client),
+		publish(proxy, telemetryModule, version, telemetry),
+		publish(proxy, binaryModule, version, binary),
+	)
 }
 
-func clientFiles() (files, error) {
-	found, source := files{}, os.DirFS(clientDir)
+// telemetryFiles returns the adapter, which requires the client of the given version, since the proxy has no other.
+func telemetryFiles(version string) (files, error) {
+	module, err := moduleFiles(telemetryModule, telemetryDir)
+	if err != nil {
+		return nil, err
+	}
+
+	requirement := regexp.MustCompile(regexp.QuoteMeta(clientModule) + ` v\S+`)
+	module["go.mod"] = requirement.ReplaceAllLiteral(module["go.mod"], []byte(clientModule+" "+version))
+	return module, nil
+}
+
+func moduleFiles(module, dir string) (files, error) {
+	found, source := files{}, os.DirFS(dir)
+	if goMod, _ := fs.ReadFile(source, "go.mod"); !bytes.HasPrefix(goMod, []byte("module "+module)) {
+		return nil, errors.New("run this command in clients/go/dev")
+	}
+
 	err := fs.WalkDir(source, ".", func(path string, entry fs.DirEntry, err error) error {
 		if path == "dev" || path == "otelleasehold" {
 			return fs.SkipDir // a nested module is no part of its parent
@@ -66,9 +96,6 @@ func clientFiles() (files, error) {
 		}
 		return err
 	})
-	if err == nil && !bytes.HasPrefix(found["go.mod"], []byte("module "+clientModule)) {
-		err = errors.New("run this command in clients/go/dev")
-	}
 	return found, err
 }
 
