@@ -57,8 +57,8 @@ func TestStaleTicketIsLostAndLeavesTheNextHolderAlone(t *testing.T) {
 
 	_, err := worker.Resume(ctx, ticket)
 
-	var lost *leasehold.LostError
-	wantEqual(t, errors.As(err, &lost) && lost.Reason == leasehold.ReasonStore, true)
+	lost, isLost := errors.AsType[*leasehold.LostError](err)
+	wantEqual(t, isLost && lost.Reason == leasehold.ReasonStore, true)
 	wantError(t, errorOf(worker.TryLock(ctx, "a")), leasehold.ErrBusy)
 	wantError(t, next.Release(), nil)
 	for _, garbage := range []string{"", "job", ticket[:len(ticket)-3], "\xff", strings.Repeat("x", 1<<20)} {

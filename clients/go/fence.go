@@ -71,6 +71,7 @@ type PgxTx[Result any] interface {
 // of only some permits get [ErrInvalid].
 //
 // Begin the transaction with [context.WithoutCancel], or a loss of the lock can cancel its commit.
+// For a pgx.Tx, use [FencePgx].
 func (h *Hold) FencePostgres(ctx context.Context, tx Tx) error {
 	return h.fence(Postgres, withContext(ctx, tx.ExecContext), nil)
 }

@@ -96,8 +96,8 @@ func wantLoss(t *testing.T, hold *leasehold.Hold, reason leasehold.Reason) {
 	t.Helper()
 	receive(t, hold.Context().Done())
 	for _, err := range []error{context.Cause(hold.Context()), hold.Check(), hold.Release()} {
-		var lost *leasehold.LostError
-		if !errors.Is(err, leasehold.ErrLost) || !errors.As(err, &lost) || lost.Reason != reason || lost.Name != hold.Name() {
+		lost, isLost := errors.AsType[*leasehold.LostError](err)
+		if !errors.Is(err, leasehold.ErrLost) || !isLost || lost.Reason != reason || lost.Name != hold.Name() {
 			t.Fatalf("got %#v, want a loss with the reason %q", err, reason)
 		}
 	}

@@ -174,10 +174,15 @@ func mentions(err error, texts ...string) bool {
 		description.WriteString(each.Error() + "\n")
 	}
 
-	var coded interface{ SQLState() string }
-	if errors.As(err, &coded) {
+	if coded, ok := errors.AsType[sqlStateError](err); ok {
 		description.WriteString(coded.SQLState())
 	}
 
 	return slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(description.String(), text) })
+}
+
+// The errors of pgx and lib/pq have this method.
+type sqlStateError interface {
+	error
+	SQLState() string
 }

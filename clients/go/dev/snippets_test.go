@@ -130,8 +130,7 @@ func logLoss(ctx context.Context, client *leasehold.Client, importAll job) error
 		return importAll(ctx)
 	})
 
-	var lost *leasehold.LostError
-	if errors.As(err, &lost) {
+	if lost, ok := errors.AsType[*leasehold.LostError](err); ok {
 		slog.Warn("the import was interrupted", "lock", lost.Name, "reason", lost.Reason)
 	}
 	return err

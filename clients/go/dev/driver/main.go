@@ -233,13 +233,13 @@ func status(result string, hold *leasehold.Hold) message {
 }
 
 func result(err error, success message) message {
-	var lost *leasehold.LostError
+	lost, isLost := errors.AsType[*leasehold.LostError](err)
 	switch {
 	case err == nil:
 		return success
 	case errors.Is(err, errThrown):
 		return message{"result": "thrown"}
-	case errors.As(err, &lost):
+	case isLost:
 		return message{"result": "lost", "reason": lost.Reason}
 	case errors.Is(err, leasehold.ErrBusy):
 		return message{"result": "busy", "message": err.Error()}
