@@ -50,8 +50,8 @@ const MAX_STALE_GRANTS = 10;
 const MAX_FAILED_STARTS = 3;
 
 /**
- * The same limit for a shared agent. With the backoff, it allows for about a second, since macOS
- * refuses connections while the agent's backlog is full.
+ * How many connections to a shared agent may fail in a row. With the backoff, this allows for about
+ * a second, since macOS refuses connections while the agent's backlog is full.
  */
 const MAX_FAILED_CONNECTS = 7;
 
