@@ -74,7 +74,8 @@ func (h *Hold) confirmMySQLTransaction(exec ExecFunc) error {
 		return err
 	}
 
-	// That test ended with an error. After a rollback, only autocommit off begins a new transaction.
+	// joinMySQLTransaction provokes an error, after which exec may have rolled back. A new transaction
+	// then begins only if autocommit is off.
 	if err := requireOpenMySQLTransaction(exec); !errors.Is(err, errNoTransaction) {
 		return err
 	}

@@ -32,8 +32,8 @@ func (a *acquisition) reportWait(ctx context.Context, waiter *Hold) {
 	waiter.conn.notify(report)
 }
 
-// blockedHolds returns the holds of a waiting goroutine. Those of its own calls of Do are certain.
-// Those that only ctx shows are likely, since their work may go on in another goroutine.
+// blockedHolds returns the holds of a waiting goroutine. The holds of its own calls of Do are certainly
+// blocked. A hold that only ctx shows is likely blocked, since its work may go on in another goroutine.
 func blockedHolds(ctx context.Context) []blockedHold {
 	holds := enclosingBlocks()
 	certain := len(holds)
