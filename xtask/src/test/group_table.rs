@@ -397,6 +397,7 @@ fn python_files() -> Vec<Group> {
         file("check").starts_as(5).in_part("python-conformance"),
         file("credentials").requires(&[Openssl]),
         file("faults").starts_as(14),
+        file("manual").uses(&[Postgres]),
         file("neighbours").uses(&[Postgres]),
         file("ttl_table").requires(&[Postgres]),
         without_redis("host").uses(&[UserNamespaces]),
@@ -408,15 +409,18 @@ fn python_files() -> Vec<Group> {
 fn language_suites(long: bool) -> Vec<Group> {
     let file = |name| LANGUAGES.file(name);
     let if_long = |tools: &'static [Tool]| if long { tools } else { &[] };
-    let orms = file("orms")
+    let mut orms = file("orms")
         .requires(&SQL_WITH_POOLER)
         .requires(&[Node, Go])
         .requires(if_long(&[PostgresHeaders, MariadbHeaders]))
         .in_part("data-layers");
 
+    // One process runs all its files, so that they share their servers and builds.
+    orms.kind = Kind::Python(LANGUAGES.folder, vec!["orms/tests".into()]);
+
     // Only MySQL cannot prepare the savepoints with which a fence looks for its transaction.
     let mut orms_on_mysql = orms.clone().requires(&[OracleMysql]).long_only();
-    let layers = ["test_orms.py", "-k", "mariadb"].map(String::from);
+    let layers = ["orms/tests", "-k", "mariadb"].map(String::from);
     orms_on_mysql.name += "-mysql-9";
     orms_on_mysql.kind = Kind::Python(LANGUAGES.folder, layers.into());
 
