@@ -184,7 +184,7 @@ def test_node_rejects_unsuitable_connections(commands: Commands, stores: Stores)
 
 @pytest.mark.parametrize(
     ("language", "example"),
-    # `test_orms.py` runs the SQL examples of the other languages.
+    # `orms/tests` runs the SQL examples of the other languages.
     [(language, "redis") for language in LANGUAGES] + [("Spring", "postgres")],
 )
 def test_the_guide_withdraws_unless_its_holder_is_stale(
