@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(4 * 60);
+const COMMAND_TIMEOUT: Duration = Duration::from_mins(4);
 
 /// The timeout for the commands of a block that compiles.
-const BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+const BUILD_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Marks the next block as one whose commands are not run.
 const NO_RUN: &str = "<!-- no-run -->";

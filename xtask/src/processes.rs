@@ -310,7 +310,7 @@ mod tests {
         let mut command = Command::new("bash");
         command.args(["-c", "(ulimit -c 0 -t 1; while :; do :; done); sleep 1"]);
 
-        run(&mut command, Duration::from_secs(300), dir.path()).unwrap();
+        run(&mut command, Duration::from_mins(5), dir.path()).unwrap();
 
         // The CPU limit counts timer ticks, so on a busy machine it stops the loop early.
         assert!(
@@ -328,7 +328,7 @@ mod tests {
             .args(["-c", "sleep 600 & echo started"])
             .env("TMPDIR", dir.path());
 
-        let (outcome, leaked) = run(&mut command, Duration::from_secs(60), dir.path()).unwrap();
+        let (outcome, leaked) = run(&mut command, Duration::from_mins(1), dir.path()).unwrap();
         assert!(outcome.success());
         assert_eq!(outcome.stdout, ["started"]);
         assert_eq!(leaked.len(), 1);
@@ -382,7 +382,7 @@ mod tests {
 
         let (outcome, leaked) = run(
             &mut Command::new("true"),
-            Duration::from_secs(60),
+            Duration::from_mins(1),
             dir.path(),
         )
         .unwrap();

@@ -218,8 +218,8 @@ mod tests {
     const START: Instant = Instant::from_nanos(0);
 
     const WAIT: AbandonedWait = AbandonedWait {
-        timeout: Duration::from_secs(60),
-        waited: Duration::from_secs(60),
+        timeout: Duration::from_mins(1),
+        waited: Duration::from_mins(1),
     };
 
     /// Plays timeouts (`t`), wasted writes (`w`) and grants (`g`), with the longest backoff.

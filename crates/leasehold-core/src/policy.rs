@@ -75,7 +75,7 @@ impl HoldPolicy {
     pub const MIN_TTL: Duration = Duration::from_millis(400);
     /// The maximum TTL, `min_hold` and `lock_delay`. With more, a crashed holder would in practice
     /// block all clients until an operator acts.
-    pub const MAX_TTL: Duration = Duration::from_secs(24 * 3600);
+    pub const MAX_TTL: Duration = Duration::from_hours(24);
     /// The default of [`HoldPolicy::max_heartbeat_interval`].
     pub const DEFAULT_MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 /// How long a detach or a cooldown waits for a replica.
 const MAX_WAIT: Duration = Duration::from_secs(1);
 
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The servers and their proxies.
 pub struct SingleAddress {

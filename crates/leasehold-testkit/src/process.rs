@@ -172,7 +172,7 @@ pub fn free_port() -> u16 {
 /// one that runs a program, is polled less often, so that it leaves CPU time for the server.
 pub fn wait_until(message: &str, mut condition: impl FnMut() -> bool) {
     const INTERVAL: Range<Duration> = Duration::from_millis(10)..Duration::from_millis(300);
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + Duration::from_mins(1);
     loop {
         let started = Instant::now();
         if condition() {

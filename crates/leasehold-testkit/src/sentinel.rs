@@ -56,7 +56,7 @@ impl Deployment {
 
     /// Waits until the sentinels know each other and the replicas, so that they can fail over.
     fn wait_until_ready(&self) {
-        let deadline = Instant::now() + Duration::from_secs(60);
+        let deadline = Instant::now() + Duration::from_mins(1);
         for sentinel in &self.sentinels {
             let is_ready = || {
                 let state: Vec<String> = sentinel
@@ -102,7 +102,7 @@ impl Deployment {
 
     /// Waits until a majority of the sentinels reports a primary other than `old`.
     pub fn wait_for_switch(&self, old: u16) {
-        let deadline = Instant::now() + Duration::from_secs(60);
+        let deadline = Instant::now() + Duration::from_mins(1);
         while self.primary().is_none_or(|port| port == old) {
             assert!(Instant::now() < deadline, "the sentinels did not fail over");
             sleep(Duration::from_millis(5));

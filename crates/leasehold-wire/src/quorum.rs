@@ -462,7 +462,7 @@ mod tests {
             MemberState::Quarantined(7),
             MemberState::Votes(8),
         ] {
-            let max_ttl = Duration::from_secs(300);
+            let max_ttl = Duration::from_mins(5);
             let membership = Membership {
                 quorum: "q".to_owned(),
                 nodes: 3,

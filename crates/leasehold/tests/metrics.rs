@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 const WORKER_ENV: &str = "LEASEHOLD_TEST_METRICS";
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The number of attempts of each kind per process. The three processes make 1000 in total.
 const UNCONTENDED: [usize; 3] = [182, 181, 181];

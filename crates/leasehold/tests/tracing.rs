@@ -11,6 +11,7 @@ use leasehold::engine::{Context, Engine};
 use leasehold::engines::memory::MemoryStore;
 use leasehold::observers::Tracing;
 use leasehold::{Client, Error, Guard, LossReason, Owner, Renewal};
+use std::assert_matches;
 use std::cell::RefCell;
 use std::fmt::{Debug, Write};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -107,7 +108,7 @@ async fn wait_for_events(resource: &str, last: &str) -> Vec<String> {
             return lines;
         }
         assert!(
-            start.elapsed() < Duration::from_secs(60),
+            start.elapsed() < Duration::from_mins(1),
             "timed out before {last}: {lines:#?}"
         );
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -257,16 +258,12 @@ async fn waiting_for_own_lock_warns_of_a_likely_deadlock() {
 
     tokio::select! {
         result = lock.acquire() => panic!("{result:?}"),
-        warned = tokio::time::timeout(Duration::from_secs(60), first_warning) => warned.unwrap(),
+        warned = tokio::time::timeout(Duration::from_mins(1), first_warning) => warned.unwrap(),
     }
 
     let expected =
         "WARN likely deadlock: this call waits for \"twice\", held by this process (pid ";
-    assert!(
-        matches!(&warnings()[..], [warning] if warning.starts_with(expected)),
-        "{:?}",
-        warnings()
-    );
+    assert_matches!(&warnings()[..], [warning] if warning.starts_with(expected));
 }
 
 #[tokio::test]
@@ -377,7 +374,7 @@ async fn task_with_guard_and_end_token_causes_one_warning() {
         .iter()
         .filter(|line| line.starts_with("WARN `using` has returned"));
     assert_eq!(warnings.count(), 1);
-    assert!(matches!(&client.warnings()[..], [only] if only.starts_with("escaped: `using`")));
+    assert_matches!(&client.warnings()[..], [only] if only.starts_with("escaped: `using`"));
 }
 
 #[tokio::test]

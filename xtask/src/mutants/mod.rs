@@ -121,7 +121,7 @@ fn prepare_detectors(root: &Path) -> io::Result<[Detector; 3]> {
     )?;
     // The script tests run in two parts. Their module `scripts`, which sends random requests to
     // real servers, comes last.
-    let timeout = Duration::from_secs(600);
+    let timeout = Duration::from_mins(10);
     let mut detectors = [
         Detector {
             verdict: "caught by the script tests",

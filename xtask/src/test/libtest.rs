@@ -94,9 +94,9 @@ pub struct Watchdog {
 
 impl Watchdog {
     /// How long a test may run.
-    pub const TEST_TIMEOUT: Duration = Duration::from_secs(4 * 60);
+    pub const TEST_TIMEOUT: Duration = Duration::from_mins(4);
 
-    const WARNING_DELAY: Duration = Duration::from_secs(60);
+    const WARNING_DELAY: Duration = Duration::from_mins(1);
 
     /// Reads the next lines of output. Returns the tests that have reached the timeout, each once.
     pub fn observe(&mut self, lines: &[String], now: Instant) -> Vec<String> {

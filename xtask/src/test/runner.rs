@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 use std::{env, io};
 
 /// A command's timeout. Each test has a shorter one, from its own framework or the [`Watchdog`].
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(20 * 60);
+const COMMAND_TIMEOUT: Duration = Duration::from_mins(20);
 
 /// The timeout for `--long`, and for a command with a low priority.
-const SLOW_COMMAND_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
+const SLOW_COMMAND_TIMEOUT: Duration = Duration::from_hours(3);
 
 /// The state that all groups share.
 pub struct Setup<'a> {

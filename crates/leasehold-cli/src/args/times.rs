@@ -96,6 +96,6 @@ mod tests {
             let error = parse_duration(text).unwrap_err();
             assert!(error.starts_with(hint), "{text}: {error}");
         }
-        assert_eq!(parse_duration("5m"), Ok(Duration::from_secs(300)));
+        assert_eq!(parse_duration("5m"), Ok(Duration::from_mins(5)));
     }
 }

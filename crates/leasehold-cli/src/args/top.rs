@@ -4,7 +4,7 @@ use super::{StoreArgs, parse_duration};
 use clap::Args;
 use std::time::Duration;
 
-const INTERVAL_LIMITS: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(3600)];
+const INTERVAL_LIMITS: [Duration; 2] = [Duration::from_millis(100), Duration::from_hours(1)];
 
 /// `leasehold top`
 #[derive(Clone, Debug, Args)]

@@ -41,7 +41,7 @@ const WAIT_MESSAGE_DELAY: Duration = Duration::from_millis(300);
 const BLOCKED_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long any other wait lasts before it does.
-const BLOCKED_NOTICE_DELAY: Duration = Duration::from_secs(60);
+const BLOCKED_NOTICE_DELAY: Duration = Duration::from_mins(1);
 
 /// How far a request to an unresponsive store may exceed `--wait`. Client shutdown adds 200 ms.
 const MAX_OVERRUN: Duration = Duration::from_millis(600);

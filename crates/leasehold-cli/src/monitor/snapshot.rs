@@ -27,7 +27,7 @@ const MAX_CONCURRENT_INSPECTIONS: usize = 256;
 const DELAY_FACTOR: u32 = 9;
 
 /// Limits that delay, since a listing may also have been slow because this process was stopped.
-const MAX_POLL_DELAY: Duration = Duration::from_secs(60);
+const MAX_POLL_DELAY: Duration = Duration::from_mins(1);
 
 /// The time between two probes while no poll is due. A probe and the poll that follows a failed one
 /// each time out after 2 s, so an outage is known after 6 s.

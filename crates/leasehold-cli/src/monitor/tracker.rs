@@ -16,7 +16,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
 /// How long the counts of a lock are kept after it was last in use.
-const FREE_LOCK_TTL: Duration = Duration::from_secs(600);
+const FREE_LOCK_TTL: Duration = Duration::from_mins(10);
 
 /// Only its queue shows the size of a pool, which may be rare.
 const FREE_POOL_TTL: Duration = Duration::from_hours(24);

@@ -5,6 +5,7 @@ use leasehold_testkit::kubernetes::KubeServer;
 use leasehold_testkit::minio::MinioServer;
 use leasehold_testkit::tool::Tool;
 use rustix::process::Signal;
+use std::assert_matches;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::thread::sleep;
@@ -44,7 +45,7 @@ fn check_counter(url: &str, inject_fault: impl FnOnce()) {
     std::fs::write(dir.path("enough"), "").unwrap();
     for mut counter in counters {
         // On a slow machine, a lease of 2 s can expire at any time.
-        assert!(matches!(counter.wait().code(), Some(0 | 70)));
+        assert_matches!(counter.wait().code(), Some(0 | 70));
     }
     let numbers = dir.read("numbers");
     let expected: Vec<String> = (1..=count()).map(|number| number.to_string()).collect();
@@ -138,7 +139,7 @@ fn clock_skew_does_not_break_exclusion_on_kubernetes() {
         let (code, stderr) =
             run_an_hour_ahead(&url, &["run", "a", "--wait", "500ms", "--", "true"]);
         // On a busy machine, the server may not respond in time.
-        assert!(matches!(code, Some(69 | 75)), "{code:?} {stderr}");
+        assert_matches!(code, Some(69 | 75), "{stderr}");
     }
 
     std::fs::write(dir.path("enough"), "").unwrap();

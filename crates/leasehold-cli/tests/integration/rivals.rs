@@ -15,7 +15,7 @@ use std::thread;
 use std::time::Duration;
 
 /// Longer than any fault takes, even with many parallel rounds on a busy machine.
-const GRANT_TIMEOUT: Duration = Duration::from_secs(60);
+const GRANT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A tree that ignores termination signals, with a child in its own session, and an orphan. It
 /// forks slowly: many trees that fork constantly delay each other's exit, because of the kernel's

@@ -327,7 +327,7 @@ fn background_processes_are_terminated_before_release() {
     let output = dir.output(&["run", "a", "--", "sh", "-c", script]);
     assert_eq!(code(&output), 5);
     assert!(
-        started.elapsed() < Duration::from_secs(60),
+        started.elapsed() < Duration::from_mins(1),
         "{:?}",
         started.elapsed()
     );
@@ -345,7 +345,7 @@ fn background_processes_are_terminated_before_release() {
     ]);
     assert_eq!(code(&output), 6);
     assert!(
-        started.elapsed() < Duration::from_secs(60),
+        started.elapsed() < Duration::from_mins(1),
         "{:?}",
         started.elapsed()
     );

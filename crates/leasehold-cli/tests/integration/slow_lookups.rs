@@ -16,7 +16,7 @@ use std::time::Duration;
 const SLOW: Duration = Duration::from_secs(5);
 
 /// Longer than any test.
-const ENDLESS: Duration = Duration::from_secs(600);
+const ENDLESS: Duration = Duration::from_mins(10);
 
 /// A directory whose commands resolve the names that end in `.test` without a name server.
 struct Resolver(TestDir);

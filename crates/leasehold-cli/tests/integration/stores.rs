@@ -17,6 +17,7 @@ use leasehold_testkit::sentinel::Deployment;
 use leasehold_testkit::zookeeper::ZookeeperServer;
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use std::assert_matches;
 use std::process::Output;
 use std::time::{Duration, Instant};
 
@@ -254,7 +255,7 @@ fn check_wait_timeout(url: &str, signal: impl Fn(Signal)) {
     let code = waiter.wait().code();
     let elapsed = started.elapsed();
     signal(Signal::CONT);
-    assert!(matches!(code, Some(69 | 75)), "{code:?}");
+    assert_matches!(code, Some(69 | 75));
     // Without the timeout, looking up the holder and leaving the queue would take 4 s more.
     assert!(
         elapsed < Duration::from_secs(5),

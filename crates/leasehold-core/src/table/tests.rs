@@ -6,6 +6,7 @@
 use super::*;
 use crate::claim::ReqNo;
 use crate::request::{Blocker, LeaseSpan};
+use std::assert_matches;
 use std::vec;
 
 const RELEASE: ReleaseMode = ReleaseMode::Own {
@@ -423,8 +424,9 @@ fn second_release_is_taken_only_by_exclusive_holder() {
     claim(&mut table, 3, &permits(3, 2, 2));
     table.release(at(4), &name(), id(2), RELEASE);
     let reply = table.release(at(5), &name(), id(1), RELEASE).reply;
-    assert!(
-        matches!(reply, ReleaseReply::Taken(_)),
+    assert_matches!(
+        reply,
+        ReleaseReply::Taken(_),
         "an exclusive claim holds: {reply:?}"
     );
 }

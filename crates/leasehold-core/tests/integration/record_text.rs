@@ -6,6 +6,7 @@ use leasehold_core::{
     ReqNo, Token,
 };
 use proptest::prelude::*;
+use std::assert_matches;
 use std::time::Duration;
 
 const CAPACITY: u32 = 4;
@@ -249,14 +250,14 @@ fn appended_waiter_joins_end_of_queue() {
     let mut read = Record::read(&text, now, 0).unwrap();
     let later = now + Duration::from_millis(2);
     let reply = record.claim(later, &late, &mut Tokens::default()).reply;
-    assert!(matches!(reply, ClaimReply::Queued(_)));
+    assert_matches!(reply, ClaimReply::Queued(_));
     assert_eq!(read.view(later), record.view(later));
     assert!(read.knows_waiter(late.claim, late.want));
     assert!(!read.knows_waiter(other_capacity.claim, other_capacity.want));
-    assert!(matches!(
+    assert_matches!(
         read.claim(later, &late, &mut Tokens::default()).reply,
         ClaimReply::Queued(_)
-    ));
+    );
 }
 
 #[test]

@@ -8,6 +8,7 @@ use leasehold_core::{
     ReleaseMode, ReleaseReply, RenewReply, Renewed, ReqNo, ResourceName, Token,
 };
 use proptest::prelude::*;
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -244,10 +245,10 @@ impl Checker {
                 assert!(blocker.by.is_some(), "a busy lock has a holder");
             }
             ClaimReply::Stale => {
-                assert!(matches!(
+                assert_matches!(
                     hold.expect("a stale claim still has a hold entry").state,
                     HoldState::Cooldown | HoldState::Revoked
-                ));
+                );
             }
         }
         self.check_idempotent(user.resource, &request, outcome.reply);
@@ -341,12 +342,9 @@ impl Checker {
         );
         let state = find_hold(&after, claim).map(|entry| entry.state);
         match mode {
-            ReleaseMode::Own { .. } => assert!(matches!(state, None | Some(HoldState::Cooldown))),
+            ReleaseMode::Own { .. } => assert_matches!(state, None | Some(HoldState::Cooldown)),
             ReleaseMode::Revoke => {
-                assert!(matches!(
-                    state,
-                    None | Some(HoldState::Cooldown | HoldState::Revoked)
-                ))
+                assert_matches!(state, None | Some(HoldState::Cooldown | HoldState::Revoked))
             }
             ReleaseMode::RevokeNow => assert_eq!(state, None),
         }

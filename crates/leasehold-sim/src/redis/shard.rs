@@ -73,7 +73,7 @@ impl Server {
     }
 
     pub(super) fn uptime(&self) -> Duration {
-        const OLD: Duration = Duration::from_secs(3600);
+        const OLD: Duration = Duration::from_hours(1);
         self.started_at.map_or(OLD + now(), |at| now() - at)
     }
 

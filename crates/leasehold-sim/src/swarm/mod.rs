@@ -198,7 +198,7 @@ fn add_aimed_fault(random: &mut Random, scenario: &mut Scenario, kind: FaultKind
             scenario.round_trip * random.pick(&[1, 1, 4])
         }
         Unreachable | FaultKind::Restart if scenario.store.has_fallback() => {
-            random.up_to(Duration::from_secs(120))
+            random.up_to(Duration::from_mins(2))
         }
         _ => random.pick(&lengths),
     };

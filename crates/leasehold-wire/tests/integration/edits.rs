@@ -6,9 +6,10 @@ use leasehold_core::{Operation, ReleaseMode, ResourceName};
 use leasehold_testkit::edits::{AGE, BASE, EditCase, cases};
 use leasehold_wire::record::{RecordOutcome, RecordValue, edit};
 use leasehold_wire::{Keys, Reply, Space, raise};
+use std::assert_matches;
 use std::time::Duration;
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// The number of the write that has stored each case's record.
 const WRITE: u64 = 1000;
@@ -110,21 +111,12 @@ fn only_new_claims_take_a_free_lock() {
         ..edit.clone()
     };
 
-    assert!(matches!(
-        send(&mut connection, &edit),
-        RecordOutcome::Found(_)
-    ));
-    assert!(matches!(
-        send(&mut connection, &with_record),
-        RecordOutcome::Done(_)
-    ));
+    assert_matches!(send(&mut connection, &edit), RecordOutcome::Found(_));
+    assert_matches!(send(&mut connection, &with_record), RecordOutcome::Done(_));
     assert!(connection.text(&["GET", &keys().lock]).ends_with(&text));
 
     connection.send(&["SET", &keys().lock, "foreign"]);
-    assert!(matches!(
-        send(&mut connection, &with_record),
-        RecordOutcome::Found(_)
-    ));
+    assert_matches!(send(&mut connection, &with_record), RecordOutcome::Found(_));
 }
 
 #[test]

@@ -7,6 +7,7 @@ use leasehold_wire::{
     ClaimOutcome, Keys, LockCall, LockView, Push, ReleaseOutcome, RenewOutcome, Reply, Space,
     claim, inspect, raise, release, renew,
 };
+use std::assert_matches;
 use std::time::Duration;
 
 const SECOND_US: i64 = 1_000_000;
@@ -15,7 +16,7 @@ const SECOND_US: i64 = 1_000_000;
 const LONG_TERMS: LeaseTerms = LeaseTerms {
     ttl: Duration::from_secs(90),
     lock_delay: Duration::ZERO,
-    entry_ttl: Duration::from_secs(60),
+    entry_ttl: Duration::from_mins(1),
     heartbeat_interval: Duration::from_secs(1),
 };
 
@@ -76,8 +77,9 @@ impl Lock {
             LONG_TERMS,
             options,
         ));
-        assert!(
-            matches!(ClaimOutcome::read(&reply), Ok(ClaimOutcome::Queued(_))),
+        assert_matches!(
+            ClaimOutcome::read(&reply),
+            Ok(ClaimOutcome::Queued(_)),
             "{serial}: {reply:?}"
         );
     }
@@ -186,7 +188,7 @@ fn waiter_keeps_position_until_it_withdraws() {
         lock.enqueue(serial, 2);
         assert_eq!(lock.queue(), expected, "{serial} keeps its position");
         assert_eq!(lock.release(serial), ReleaseOutcome::Released);
-        assert!(matches!(lock.release(serial), ReleaseOutcome::Taken(_)));
+        assert_matches!(lock.release(serial), ReleaseOutcome::Taken(_));
         expected.retain(|other| *other != serial);
         assert_eq!(lock.queue(), expected);
     }
@@ -384,8 +386,9 @@ fn free_lock_is_granted_despite_many_late_waiters() {
         .connection
         .call(&claim(lock.keys.clone(), claim_id(1), LONG_TERMS, options));
 
-    assert!(
-        matches!(ClaimOutcome::read(&reply), Ok(ClaimOutcome::Granted { .. })),
+    assert_matches!(
+        ClaimOutcome::read(&reply),
+        Ok(ClaimOutcome::Granted { .. }),
         "{reply:?}"
     );
     assert_eq!(
@@ -480,10 +483,7 @@ fn out_of_memory_rejects_only_new_claims() {
     let rejected =
         lock.connection
             .try_call(&claim(lock.keys.clone(), claim_id(3), LONG_TERMS, options));
-    assert!(
-        matches!(&rejected, Reply::Error(code, _) if code == "OOM"),
-        "{rejected:?}"
-    );
+    assert_matches!(&rejected, Reply::Error(code, _) if code == "OOM");
     assert!(lock.value().is_empty() && lock.has_no_queue());
 }
 

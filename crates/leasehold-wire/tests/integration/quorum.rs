@@ -8,6 +8,7 @@ use leasehold_wire::quorum::{
     quorum_renew, reserve, vote,
 };
 use leasehold_wire::{Reply, Space};
+use std::assert_matches;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
@@ -33,7 +34,7 @@ impl Node {
         let membership = Membership {
             quorum: "q".into(),
             nodes: 3,
-            max_ttl: Duration::from_secs(60),
+            max_ttl: Duration::from_mins(1),
             run: "r".into(),
             state,
         };
@@ -104,8 +105,9 @@ fn node_votes_for_one_claim_and_each_ballot_once() {
     let mut node = Node::new();
 
     assert_eq!(node.vote(1, 10), YES);
-    assert!(
-        matches!(node.vote(2, 20), VoteReply::Vote(Vote::Held(blocker)) if blocker.by == Some(ClaimId::new(1, 1)))
+    assert_matches!(
+        node.vote(2, 20),
+        VoteReply::Vote(Vote::Held(blocker)) if blocker.by == Some(ClaimId::new(1, 1))
     );
     assert_eq!(
         node.vote(1, 10),
@@ -150,7 +152,7 @@ fn release_of_earlier_round_keeps_later_vote() {
     let mut node = Node::new();
     node.vote(1, 10);
     node.vote(1, 20);
-    assert!(matches!(node.release(1, 10), Reply::List(_)));
+    assert_matches!(node.release(1, 10), Reply::List(_));
     assert_eq!(node.renew(1), Reply::Int(1));
 }
 
@@ -161,7 +163,7 @@ fn release_of_earlier_round_keeps_renewed_vote() {
     let mut node = Node::new();
     node.vote(1, 10);
     assert_eq!(node.renew_ballot(1, Some(20)), Reply::Int(1));
-    assert!(matches!(node.release(1, 10), Reply::List(_)));
+    assert_matches!(node.release(1, 10), Reply::List(_));
     assert_eq!(node.renew_ballot(1, Some(20)), Reply::Int(1));
     assert_eq!(node.release(1, 20), Reply::Int(1));
 }
@@ -173,7 +175,7 @@ fn vote_request_after_its_release_is_rejected() {
     assert_eq!(node.release(1, 10), Reply::Int(2));
     assert_eq!(node.vote(1, 10), VoteReply::TooLow(10));
     node.vote(2, 15);
-    assert!(matches!(node.release(1, 20), Reply::List(_)));
+    assert_matches!(node.release(1, 20), Reply::List(_));
     assert_eq!(node.release(2, 15), Reply::Int(1));
     assert_eq!(node.vote(1, 20), VoteReply::TooLow(20));
 }

@@ -9,9 +9,10 @@ use leasehold_wire::recovery::MIN_COUNTER;
 use leasehold_wire::{
     ClaimOutcome, Keys, Record, ReleaseOutcome, Reply, Space, claim, raise, release,
 };
+use std::assert_matches;
 use std::time::Duration;
 
-const TTL: Duration = Duration::from_secs(60);
+const TTL: Duration = Duration::from_mins(1);
 
 struct Lock {
     connection: Connection,
@@ -176,22 +177,19 @@ fn mutex_claim_is_not_queued_behind_record() {
     };
     let call = release(lock.keys.clone(), ClaimId::new(1, 1), mode);
     let released = ReleaseOutcome::read(&lock.connection.call(&call)).unwrap();
-    assert!(matches!(released, ReleaseOutcome::Taken(_)), "{released:?}");
+    assert_matches!(released, ReleaseOutcome::Taken(_));
 }
 
 #[test]
 fn record_does_not_replace_mutex_or_foreign_lock() {
     let mut lock = Lock::new();
-    assert!(matches!(lock.claim(false), ClaimOutcome::Granted { .. }));
+    assert_matches!(lock.claim(false), ClaimOutcome::Granted { .. });
     for _ in 0..2 {
         let RecordOutcome::Found(found) = lock.create("one\n", "place\n") else {
             panic!("held")
         };
         assert_eq!(RecordValue::read(&found.value), None);
-        assert!(matches!(
-            lock.swap(0, "one\n", None),
-            RecordOutcome::Found(_)
-        ));
+        assert_matches!(lock.swap(0, "one\n", None), RecordOutcome::Found(_));
         lock.connection.send(&["SET", &lock.keys.lock, "mine"]);
     }
 }
@@ -199,7 +197,7 @@ fn record_does_not_replace_mutex_or_foreign_lock() {
 #[test]
 fn mutex_holder_writes_record_and_notifies_waiters() {
     let mut lock = Lock::new();
-    assert!(matches!(lock.claim(true), ClaimOutcome::Granted { .. }));
+    assert_matches!(lock.claim(true), ClaimOutcome::Granted { .. });
     let waiter = ClaimId::new(7, 1);
     let mut messages = lock.server.connect();
     messages.send(&["SUBSCRIBE", &Space::new("p:").unwrap().channel(7)]);
@@ -207,10 +205,10 @@ fn mutex_holder_writes_record_and_notifies_waiters() {
         .send(&["RPUSH", &lock.keys.queue, &waiter.to_string()]);
     let held_by = |claim: ClaimId| format!("1 4\nh {claim} 1\n");
 
-    assert!(matches!(
+    assert_matches!(
         lock.create(&held_by(ClaimId::new(1, 2)), ""),
         RecordOutcome::Found(_)
-    ));
+    );
     expect_done(lock.create(&held_by(ClaimId::new(1, 1)), ""));
 
     let Reply::List(items) = messages.receive() else {

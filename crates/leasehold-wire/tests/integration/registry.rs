@@ -7,7 +7,7 @@ use leasehold_wire::{
 };
 use std::time::Duration;
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 const CLIENT: u64 = 1;
 
 /// The list of one client. Claims are identified by their serial numbers.

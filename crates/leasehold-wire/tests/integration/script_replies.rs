@@ -15,9 +15,10 @@ use leasehold_wire::{
     Keys, LockCall, Push, Reply, Space, claim, probe, raise, raise_and_claim, raise_to, release,
     release_batch, release_hot, renew, renew_batch,
 };
+use std::assert_matches;
 use std::time::Duration;
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 const A: ClaimId = ClaimId::new(1, 1);
 const B: ClaimId = ClaimId::new(2, 2);
 const PLAIN: ReleaseMode = ReleaseMode::Own {
@@ -26,7 +27,7 @@ const PLAIN: ReleaseMode = ReleaseMode::Own {
 const KEEP: ReleaseMode = ReleaseMode::Own { keep: HOUR };
 
 const TERMS: LeaseTerms = LeaseTerms {
-    ttl: Duration::from_secs(5 * 3600),
+    ttl: Duration::from_hours(5),
     lock_delay: Duration::ZERO,
     entry_ttl: HOUR,
     heartbeat_interval: Duration::ZERO,
@@ -371,7 +372,7 @@ fn holder_that_cannot_be_notified_is_not_removed_at_once() {
 
     lock.connection
         .send(&["ACL", "SETUSER", "default", "-publish"]);
-    assert!(matches!(lock.connection.call(&probe), Reply::Bytes(_)));
+    assert_matches!(lock.connection.call(&probe), Reply::Bytes(_));
 
     let revoke = |mode| {
         release(lock.keys.clone(), A, mode)

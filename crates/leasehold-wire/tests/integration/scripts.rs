@@ -10,6 +10,7 @@ use leasehold_wire::{
     ClaimOutcome, Keys, LockState, LockView, Push, Record, ReleaseOutcome, RenewOutcome, Reply,
     Space, claim, inspect, raise, release, renew, slot,
 };
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::thread::sleep;
@@ -83,15 +84,12 @@ fn lease_is_renewed_during_cluster_slot_migration() {
 
     let renewal = renew(keys.clone(), holder, terms, 16);
     let before = RenewOutcome::read(&source_conn.call(&renewal)).unwrap();
-    assert!(
-        matches!(
-            before,
-            RenewOutcome::Renewed {
-                others_wait: true,
-                tokens: (1.., 16)
-            }
-        ),
-        "{before:?}"
+    assert_matches!(
+        before,
+        RenewOutcome::Renewed {
+            others_wait: true,
+            tokens: (1.., 16)
+        }
     );
     let port = target.port.to_string();
     assert_eq!(
@@ -100,10 +98,7 @@ fn lease_is_renewed_during_cluster_slot_migration() {
     );
     target_conn.send(&["ASKING"]);
     let during = RenewOutcome::read(&target_conn.call(&renewal)).unwrap();
-    assert!(
-        matches!(during, RenewOutcome::Renewed { tokens: (0, 0), .. }),
-        "{during:?}"
-    );
+    assert_matches!(during, RenewOutcome::Renewed { tokens: (0, 0), .. });
     assert_eq!(
         target_conn.send(&["CLUSTER", "COUNTKEYSINSLOT", &slot]),
         Reply::Int(1),

@@ -23,7 +23,7 @@ use std::time::Duration;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The timeout of a whole list, for an engine that gives each of its steps `CALL_TIMEOUT`.
-const LIST_TIMEOUT: Duration = Duration::from_secs(60);
+const LIST_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A connection to a store. Clones share it, and it closes with the last clone, lock or guard.
 ///

@@ -11,9 +11,10 @@ use super::test_client::{
 };
 use crate::engine::ClaimState;
 use leasehold_core::{ClaimReply, LeaseTerms, ReleaseMode, ReleaseReply};
+use std::assert_matches;
 use std::time::Duration;
 
-const LONG_DELAY: Duration = Duration::from_secs(60);
+const LONG_DELAY: Duration = Duration::from_mins(1);
 
 /// After a release with `keep`, no claim is granted, not even the owner's. The release is final.
 pub async fn a_release_that_keeps_others_out_is_final_for_its_owner(store: &dyn Store) {
@@ -114,8 +115,9 @@ pub async fn a_lost_hold_keeps_others_out_for_its_lock_delay(store: &dyn Store) 
     second.attempt(&resource).expect_busy().await;
 
     let reply = dead.send_claim(false).await;
-    assert!(
-        matches!(reply, ClaimReply::Busy(_)),
+    assert_matches!(
+        reply,
+        ClaimReply::Busy(_),
         "the delay must apply to the owner: {reply:?}"
     );
     dead.expect_lost().await;

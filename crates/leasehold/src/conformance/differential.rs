@@ -476,7 +476,7 @@ impl Harness {
 
 /// Terms under which nothing expires during a walk.
 fn terms() -> LeaseTerms {
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     LeaseTerms {
         ttl: hour * 2,
         lock_delay: Duration::ZERO,

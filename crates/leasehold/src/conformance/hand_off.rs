@@ -11,6 +11,7 @@ use super::test_client::{
 };
 use crate::engine::ClaimState;
 use leasehold_core::{ClaimReply, LeaseTerms};
+use std::assert_matches;
 use std::time::Duration;
 
 /// A release itself grants the lock to the waiter. The push names the waiter's last request.
@@ -70,8 +71,9 @@ pub async fn waiters_are_served_in_order_of_arrival(store: &dyn Store) {
         if matches!(reply, ClaimReply::Busy(_)) && is_slow && queue.len() >= 2 {
             break;
         }
-        assert!(
-            matches!(reply, ClaimReply::Queued(_)),
+        assert_matches!(
+            reply,
+            ClaimReply::Queued(_),
             "a waiter must be queued, got {reply:?}"
         );
         queue.push((client, waiter));

@@ -10,6 +10,7 @@ use super::test_client::{
 };
 use crate::engine::ClaimState;
 use leasehold_core::{ReleaseMode, ReleaseReply};
+use std::assert_matches;
 use std::time::Duration;
 
 /// A holder that repeats its claim is granted again, with a larger token.
@@ -161,8 +162,9 @@ pub async fn a_second_release_changes_nothing(store: &dyn Store) {
         keep: Duration::ZERO,
     };
     let reply = first.release(mode).await;
-    assert!(
-        matches!(reply, ReleaseReply::Absent | ReleaseReply::Released),
+    assert_matches!(
+        reply,
+        ReleaseReply::Absent | ReleaseReply::Released,
         "the lock is free, got {reply:?}"
     );
 
@@ -199,8 +201,9 @@ pub async fn a_strangers_release_takes_nothing(store: &dyn Store) {
 
     let holder = client.acquire(&resource).await;
     let reply = unknown.release(mode).await;
-    assert!(
-        matches!(reply, ReleaseReply::Taken(_)),
+    assert_matches!(
+        reply,
+        ReleaseReply::Taken(_),
         "another claim holds the lock: {reply:?}"
     );
 

@@ -14,6 +14,7 @@ use crate::engine::{ClaimInfo, ClaimState, Inspection};
 use crate::error::ErrorKind;
 use futures_util::future::join;
 use leasehold_core::{ClaimId, ResourceName};
+use std::assert_matches;
 use std::time::Duration;
 
 /// An unused resource is shown as free, and inspecting it leaves nothing behind.
@@ -255,10 +256,10 @@ pub async fn a_detached_hold_outlives_its_client(store: &dyn Store) {
 
     let resource = unique_name(store);
     let holder = first.acquire(&resource).await;
-    assert!(matches!(
+    assert_matches!(
         holder.renew_as(true).await,
         leasehold_core::RenewReply::Renewed(_)
-    ));
+    );
     let detached = [(Some(holder.claim), ClaimState::Detached)];
     assert_eq!(states(&second.inspect(&resource).await.holders), detached);
 
@@ -268,10 +269,10 @@ pub async fn a_detached_hold_outlives_its_client(store: &dyn Store) {
     assert_eq!(states(&second.inspect(&resource).await.holders), detached);
     second.attempt(&resource).expect_busy().await;
 
-    assert!(matches!(
+    assert_matches!(
         by_claim.renew_as(true).await,
         leasehold_core::RenewReply::Renewed(_)
-    ));
+    );
     by_claim.expect_released().await;
     assert_clean(store, &second, &resource).await;
 }

@@ -9,6 +9,7 @@ use super::test_client::{
     SHORT_TTL, TestClient, assert_clean, assert_elapsed, long_terms, short_terms, unique_name,
 };
 use leasehold_core::{ClaimReply, RenewReply};
+use std::assert_matches;
 
 /// A lease that is not renewed expires, and the waiter is granted the lock.
 pub async fn an_expired_hold_goes_to_the_waiter(store: &dyn Store) {
@@ -133,8 +134,9 @@ pub async fn a_claim_after_its_own_expiry_is_a_new_grant_in_queue_order(store: &
 
     dead.terms = long_terms();
     let reply = dead.send_claim(true).await;
-    assert!(
-        matches!(reply, ClaimReply::Queued(_)),
+    assert_matches!(
+        reply,
+        ClaimReply::Queued(_),
         "an expired claim must queue: {reply:?}"
     );
 

@@ -11,6 +11,7 @@ use super::test_client::{
 };
 use crate::engine::ClaimState;
 use leasehold_core::{ClaimReply, LeaseTerms, ReleaseMode, ReleaseReply};
+use std::assert_matches;
 
 /// A revoked holder is notified and cannot renew. The next claim waits for its release.
 pub async fn a_revoked_hold_ends_with_its_release(store: &dyn Store) {
@@ -169,8 +170,9 @@ pub async fn revoking_a_stranger_takes_nothing(store: &dyn Store) {
     holder.expect_granted().await;
     for mode in [ReleaseMode::Revoke, ReleaseMode::RevokeNow] {
         let reply = unknown.release(mode).await;
-        assert!(
-            matches!(reply, ReleaseReply::Taken(_)),
+        assert_matches!(
+            reply,
+            ReleaseReply::Taken(_),
             "another claim holds the lock: {reply:?}"
         );
     }

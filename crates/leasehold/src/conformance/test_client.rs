@@ -18,6 +18,7 @@ use leasehold_core::{
     Blocker, ClaimId, ClaimOptions, ClaimReply, Grant, Instant, LeaseSpan, LeaseTerms,
     PermitRequest, ReleaseMode, ReleaseReply, RenewReply, Renewed, ReqNo, ResourceName, Token,
 };
+use std::assert_matches;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -466,8 +467,9 @@ impl Attempt {
                 keep: Duration::ZERO,
             })
             .await;
-        assert!(
-            matches!(reply, ReleaseReply::Taken(_)),
+        assert_matches!(
+            reply,
+            ReleaseReply::Taken(_),
             "another claim must hold {:?}, got {reply:?}",
             self.resource
         );

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Limits reports of a permit count mismatch per resource. Otherwise every claim would cause one.
-const CAPACITY_REPORT_INTERVAL: Duration = Duration::from_secs(60);
+const CAPACITY_REPORT_INTERVAL: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
 pub(crate) struct Observers {

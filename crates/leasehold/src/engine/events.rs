@@ -234,6 +234,7 @@ impl Drop for DeferEvents {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
     use std::panic::{AssertUnwindSafe, catch_unwind};
     use std::sync::mpsc::{Receiver, channel};
     use std::time::Duration;
@@ -273,10 +274,7 @@ mod tests {
         events.send(Event::Parked(CLAIM, Parked::UntilDurable));
 
         let delivered: Vec<Event> = receiver.try_iter().collect();
-        assert!(
-            matches!(delivered[..], [Event::Parked(..)]),
-            "{delivered:?}"
-        );
+        assert_matches!(delivered[..], [Event::Parked(..)]);
     }
 
     #[test]

@@ -478,6 +478,7 @@ mod tests {
         ClaimOptions, ClaimReply, HoldPolicy, LeaseTerms, ReleaseMode, ReleaseReply, RenewReply,
         ReqNo,
     };
+    use std::assert_matches;
     use std::future::Future;
     use std::time::Duration;
     use tokio::sync::mpsc::UnboundedReceiver;
@@ -575,7 +576,7 @@ mod tests {
     fn requests_need_no_runtime() {
         let engine = engine(&MemoryStore::new());
         assert!(is_granted(poll_once(claim(&engine, 1))));
-        assert!(matches!(renew(&engine, 1), Ok(RenewReply::Renewed(_))));
+        assert_matches!(renew(&engine, 1), Ok(RenewReply::Renewed(_)));
         assert_eq!(poll_once(engine.list(Instant::FAR)).unwrap().len(), 1);
     }
 
@@ -587,10 +588,11 @@ mod tests {
         poll_once(claim(&engine, 2)).unwrap();
         store.expire(&name());
         assert_eq!(renew(&engine, 1).unwrap(), RenewReply::Lost);
-        assert!(
-            matches!(events.try_recv(), Ok(Event::Granted(grant)) if grant.claim == ClaimId::new(CLIENT, 2))
+        assert_matches!(
+            events.try_recv(),
+            Ok(Event::Granted(grant)) if grant.claim == ClaimId::new(CLIENT, 2)
         );
-        assert!(matches!(renew(&engine, 2), Ok(RenewReply::Renewed(_))));
+        assert_matches!(renew(&engine, 2), Ok(RenewReply::Renewed(_)));
     }
 
     #[test]

@@ -76,7 +76,7 @@ mod tests {
         let alarm = Arc::new(Alarm::new().unwrap());
         let shared = Arc::clone(&alarm);
         let waiter = thread::spawn(move || shared.wait());
-        alarm.set(boottime() + Duration::from_secs(3600));
+        alarm.set(boottime() + Duration::from_hours(1));
         alarm.set(boottime() + Duration::from_millis(1));
         waiter.join().unwrap();
     }

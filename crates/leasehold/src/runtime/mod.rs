@@ -340,7 +340,7 @@ impl Runtime {
             if remaining.is_zero() {
                 return;
             }
-            self.sleep(remaining.min(Duration::from_secs(60))).await;
+            self.sleep(remaining.min(Duration::from_mins(1))).await;
         }
     }
 

@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn clock_jumps_only_inside_block_on() {
-        let day = Duration::from_secs(86_400);
+        let day = Duration::from_hours(24);
         let started = boottime();
 
         let slept = block_on(async {

@@ -13,7 +13,7 @@ use leasehold_testkit::zookeeper::ZookeeperServer;
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(180);
+const CLEANUP_TIMEOUT: Duration = Duration::from_mins(3);
 
 struct AgeingStore<'a> {
     url: &'a str,
@@ -33,7 +33,7 @@ impl AgeingStore<'_> {
         let lock = client
             .mutex("held-order")
             .unwrap()
-            .ttl(Duration::from_secs(3600));
+            .ttl(Duration::from_hours(1));
         let _held = lock.acquire().await.unwrap();
         let requests_before = self.list_requests().await;
         let size_before = (self.count_orders)();
@@ -170,7 +170,7 @@ async fn zookeeper_forgets_old_names() {
     let store = AgeingStore {
         url: &url,
         orders: 5000,
-        advance_time: &|| server.borrow_mut().advance_clock(Duration::from_secs(660)),
+        advance_time: &|| server.borrow_mut().advance_clock(Duration::from_mins(11)),
         count_orders: &|| {
             server
                 .borrow()

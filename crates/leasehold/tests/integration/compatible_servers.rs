@@ -91,7 +91,7 @@ async fn statements_overlap_on_a_direct_connection() {
 /// acquire and a resize.
 async fn errors_of_rejected_writes(database: &Database, trigger: &str) -> [String; 2] {
     let holder = Client::connect(&database.url()).await.unwrap();
-    let ttl = Duration::from_secs(600);
+    let ttl = Duration::from_mins(10);
     let semaphore = holder.semaphore("pool", 2).unwrap().ttl(ttl);
     let _guard = semaphore.acquire().await.unwrap();
     let client = Client::connect(&database.url()).await.unwrap();

@@ -25,7 +25,7 @@ async fn assert_survives_rotation(url: &str, rotate: impl FnOnce()) {
     };
     let holder = connect().await;
     let waiter = connect().await;
-    let lock = |client: &Client| client.mutex("a").unwrap().ttl(Duration::from_secs(60));
+    let lock = |client: &Client| client.mutex("a").unwrap().ttl(Duration::from_mins(1));
     let guard = lock(&holder).acquire().await.unwrap();
     let waiter_lock = lock(&waiter);
     let waiting = tokio::spawn(async move { waiter_lock.acquire().await });
@@ -260,7 +260,7 @@ async fn zookeeper_holder_keeps_node_access_after_rotation() {
         .connect(&format!("zookeeper://app@127.0.0.1:{}", proxy.port()))
         .await;
     let client = client.unwrap();
-    let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(60));
+    let lock = client.mutex("a").unwrap().ttl(Duration::from_mins(1));
     let guard = lock.acquire().await.unwrap();
 
     *password.lock().unwrap() = NEW_PASSWORD;

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 /// For locks whose renewals are the subject. The first is due after a third of this.
 const TTL: Duration = Duration::from_secs(12);
 
-const LONG_TTL: Duration = Duration::from_secs(600);
+const LONG_TTL: Duration = Duration::from_mins(10);
 
 fn mutexes(client: &Client, prefix: &str, count: usize, ttl: Duration) -> Vec<Lock> {
     let mutex = |number| client.mutex(format!("{prefix}:{number}")).unwrap().ttl(ttl);

@@ -197,7 +197,7 @@ impl Store for Fixture {
     }
 }
 
-const LONG_TTL: Duration = Duration::from_secs(600);
+const LONG_TTL: Duration = Duration::from_mins(10);
 
 async fn assert_check_passes(database: &Database) {
     let client = Client::connect(&database.url()).await.unwrap();
@@ -233,7 +233,7 @@ async fn assert_crowd_takes_turns(url: &str) {
         }
     }
 
-    let finished = tokio::time::timeout(Duration::from_secs(300), tasks.join_all()).await;
+    let finished = tokio::time::timeout(Duration::from_mins(5), tasks.join_all()).await;
 
     assert!(finished.is_ok(), "a task of the crowd is stuck");
     assert_no_locks(url).await;

@@ -21,7 +21,7 @@ async fn connect(server: &EtcdServer) -> Client {
 async fn abandon(server: &EtcdServer, name: &str) -> Detached {
     let client = connect(server).await;
     // The same client has also used a much longer TTL.
-    let long_lock = client.mutex("long").unwrap().ttl(Duration::from_secs(3600));
+    let long_lock = client.mutex("long").unwrap().ttl(Duration::from_hours(1));
     long_lock.acquire().await.unwrap().release().await.unwrap();
     acquire_short(&client, name).await.detach().await.unwrap()
 }
@@ -96,10 +96,7 @@ async fn wrong_port_error_names_address_without_debug_output() {
 async fn shutdown_leaves_no_etcd_lease_behind() {
     let server = EtcdServer::start();
     let client = connect(&server).await;
-    let lock = client
-        .mutex("a")
-        .unwrap()
-        .ttl(Duration::from_secs(24 * 3600));
+    let lock = client.mutex("a").unwrap().ttl(Duration::from_hours(24));
     lock.acquire().await.unwrap().release().await.unwrap();
     assert_ne!(server.ctl(&["lease", "list"]), ["found 0 leases"]);
 
@@ -383,7 +380,7 @@ async fn waiter_requests_do_not_pile_up_under_long_lease() {
     let server = EtcdServer::start();
     let one = connect(&server).await;
     let two = connect(&server).await;
-    let lock = |client: &Client| client.mutex("a").unwrap().ttl(Duration::from_secs(3600));
+    let lock = |client: &Client| client.mutex("a").unwrap().ttl(Duration::from_hours(1));
     let held = lock(&one).acquire().await.unwrap();
     let waiter = lock(&two);
     let waiting = tokio::spawn(async move { waiter.acquire().await.unwrap() });

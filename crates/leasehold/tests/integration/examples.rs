@@ -305,7 +305,7 @@ fn service_process() {
         .unwrap();
     runtime.block_on(async {
         let locks = Client::connect(&url).await.unwrap();
-        let job = locks.mutex("job").unwrap().ttl(Duration::from_secs(3600));
+        let job = locks.mutex("job").unwrap().ttl(Duration::from_hours(1));
         let guard = job.acquire().await.unwrap();
         let folder = tempfile::tempdir().unwrap();
         let shop = web_orders::Shop::open(locks, folder.path().join("shop.db")).unwrap();
@@ -358,7 +358,7 @@ fn service_releases_its_locks_on_sigterm() {
         kill_process(Pid::from_child(&service), Signal::TERM).unwrap();
 
         // The service's lease lasts an hour, so only a release can free the lock in time.
-        let next = job.acquire_timeout(Duration::from_secs(60)).await.unwrap();
+        let next = job.acquire_timeout(Duration::from_mins(1)).await.unwrap();
         assert!(next.is_some(), "{url}");
         assert!(service.wait().unwrap().success(), "{url}");
     });

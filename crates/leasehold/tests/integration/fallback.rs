@@ -32,7 +32,7 @@ const ACCESS_TTL: Duration = Duration::from_secs(6);
 const TTL: Duration = Duration::from_secs(4);
 
 /// So long that a test fails if it has to wait for an access lease to expire.
-const LONG_ACCESS_TTL: Duration = Duration::from_secs(120);
+const LONG_ACCESS_TTL: Duration = Duration::from_mins(2);
 
 /// `first_store` names the first store, since these tests reach it at several addresses.
 fn fallback_url(access_ttl: Duration, database: &str, first_store: &str) -> String {
@@ -216,7 +216,7 @@ async fn shutdown_during_redis_outage_does_not_delay_fallback() {
     let ttl = Duration::from_secs(10);
     let guard = holder.mutex("a").unwrap().ttl(ttl).acquire().await.unwrap();
     let lock = waiter.mutex("a").unwrap().ttl(ttl);
-    let next = tokio::spawn(async move { lock.acquire_timeout(Duration::from_secs(60)).await });
+    let next = tokio::spawn(async move { lock.acquire_timeout(Duration::from_mins(1)).await });
     wait_until("no waiter appears", async || {
         holder
             .list()

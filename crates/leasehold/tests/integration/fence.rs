@@ -13,6 +13,7 @@ use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;
 #[cfg(feature = "_servers")]
 use leasehold_testkit::sqlx::{self, MySqlPool, PgPool};
+use std::assert_matches;
 use std::time::Duration;
 
 fn fence(token: u64, claim: u64) -> Fence {
@@ -153,12 +154,9 @@ async fn script_needs_no_check_on_mysql() {
     }
     tx.commit().await.unwrap();
 
-    assert!(
-        matches!(
-            results[..],
-            [Ok(()), Err(FenceError::Stale), Err(FenceError::Stale)]
-        ),
-        "{results:?}"
+    assert_matches!(
+        results[..],
+        [Ok(()), Err(FenceError::Stale), Err(FenceError::Stale)]
     );
     let stored = connection.query_first("SELECT token FROM leasehold_fence");
     assert_eq!(stored.await.unwrap(), Some(newest.token().as_u64()));
@@ -328,10 +326,7 @@ async fn script_and_statement_share_a_row_in_sqlite() {
         let results = [&stale, &newest]
             .map(|guard| guard.blocking_fence_with(Dialect::Sqlite, |sql| tx.execute_batch(sql)));
 
-        assert!(
-            matches!(results, [Err(FenceError::Stale), Ok(())]),
-            "{results:?}"
-        );
+        assert_matches!(results, [Err(FenceError::Stale), Ok(())]);
     }
 }
 
@@ -366,10 +361,7 @@ async fn script_runs_through_mysql_async() {
         tx.commit().await.unwrap();
     }
 
-    assert!(
-        matches!(results[..], [Ok(()), Err(FenceError::Stale)]),
-        "{results:?}"
-    );
+    assert_matches!(results[..], [Ok(()), Err(FenceError::Stale)]);
 }
 
 #[tokio::test]
@@ -429,7 +421,7 @@ async fn error_that_quotes_the_script_stays_a_driver_error() {
             .fence_with(dialect, async |sql| Err::<(), _>(sql))
             .await;
 
-        assert!(matches!(result, Err(FenceError::Driver(_))), "{result:?}");
+        assert_matches!(result, Err(FenceError::Driver(_)));
     }
 }
 
@@ -440,5 +432,5 @@ async fn reader_cannot_run_the_script() {
 
     let result = reader.blocking_fence_with(Dialect::Postgres, |_| Err::<(), _>("executed"));
 
-    assert!(matches!(result, Err(FenceError::Invalid(_))), "{result:?}");
+    assert_matches!(result, Err(FenceError::Invalid(_)));
 }

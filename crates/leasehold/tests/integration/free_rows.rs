@@ -4,7 +4,7 @@ use crate::support::databases::Database;
 use leasehold::{Client, ErrorKind, Released, Token};
 use std::time::{Duration, Instant};
 
-const LONG_TTL: Duration = Duration::from_secs(600);
+const LONG_TTL: Duration = Duration::from_mins(10);
 
 async fn lock_once(client: &Client, name: &str) -> Token {
     let guard = client.mutex(name).unwrap().acquire().await.unwrap();

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-const LONG_TTL: Duration = Duration::from_secs(600);
+const LONG_TTL: Duration = Duration::from_mins(10);
 
 macro_rules! on_each_database {
     ($($test:ident),* $(,)?) => {

@@ -16,7 +16,7 @@ const IDLE_TIME: Duration = Duration::from_secs(6);
 const QUIET_TIME: Duration = Duration::from_millis(1500);
 
 fn mutex(client: &Client, name: &str) -> Lock {
-    client.mutex(name).unwrap().ttl(Duration::from_secs(600))
+    client.mutex(name).unwrap().ttl(Duration::from_mins(10))
 }
 
 /// Returns a client that has used several locks, and so has several connections.
@@ -129,7 +129,7 @@ async fn assert_work_reconnects(database: &Database) {
 
         let other = Client::connect(&database.url()).await.unwrap();
         let lock = mutex(&other, "c");
-        let guard = lock.acquire_timeout(Duration::from_secs(60)).await;
+        let guard = lock.acquire_timeout(Duration::from_mins(1)).await;
         assert!(guard.unwrap().is_some());
     };
     let fallback = async {

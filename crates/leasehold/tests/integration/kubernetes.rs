@@ -225,7 +225,7 @@ async fn waiter_on_foreign_lease_polls_rarely_and_is_notified() {
     let lock = client
         .mutex("controller")
         .unwrap()
-        .ttl(Duration::from_secs(600));
+        .ttl(Duration::from_mins(10));
     let waiting = tokio::spawn(async move { lock.acquire().await.unwrap() });
     scenarios::until("no request", async || events.0.load(Ordering::Relaxed) > 0).await;
 

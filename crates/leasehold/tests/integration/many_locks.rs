@@ -7,7 +7,7 @@ use std::slice::from_ref;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-const MAX_LOAD_TIME: Duration = Duration::from_secs(120);
+const MAX_LOAD_TIME: Duration = Duration::from_mins(2);
 
 /// Holds `count` locks while other tasks acquire and release. For a minute, a transaction blocks the
 /// row of one more lock.

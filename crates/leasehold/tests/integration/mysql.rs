@@ -436,7 +436,7 @@ async fn standby_sends_at_most_six_statements_per_second() {
     let server = start_server();
     let holder = Client::connect(&app_url(&server)).await.unwrap();
     let standby = Client::connect(&app_url(&server)).await.unwrap();
-    let lock = holder.mutex("a").unwrap().ttl(Duration::from_secs(600));
+    let lock = holder.mutex("a").unwrap().ttl(Duration::from_mins(10));
     let held = lock.acquire().await.unwrap();
     let waiting = tokio::spawn(async move { acquire(&standby, "a").await.release().await });
     let statements = || -> f64 {

@@ -7,9 +7,10 @@ use crate::support::scenarios::until;
 use futures_util::future::join_all;
 use leasehold::{Client, Guard, Lock};
 use leasehold_testkit::sqlx::{Connection, Executor, MySqlConnection};
+use std::assert_matches;
 use std::time::Duration;
 
-const LONG_TTL: Duration = Duration::from_secs(600);
+const LONG_TTL: Duration = Duration::from_mins(10);
 
 /// Returns `count` locks per prefix. The prefixes alternate, so that each batch has some of each.
 fn mutexes(client: &Client, prefixes: &[&str], count: usize) -> Vec<Lock> {
@@ -112,7 +113,7 @@ async fn draw_current_version(lock_count: usize) {
 
     let locks = mutexes(&contender, &["a"], lock_count);
     for result in join_all(locks.iter().map(Lock::try_acquire)).await {
-        assert!(matches!(result, Ok(None)), "{result:?}");
+        assert_matches!(result, Ok(None));
     }
     assert_all_held(&holder, &held).await;
 

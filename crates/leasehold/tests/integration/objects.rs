@@ -125,7 +125,7 @@ async fn throttled_waiters_stay_out_of_queue() {
     let _guard = holder
         .mutex("a")
         .unwrap()
-        .ttl(Duration::from_secs(3600))
+        .ttl(Duration::from_hours(1))
         .acquire()
         .await
         .unwrap();
@@ -276,7 +276,7 @@ async fn error_after_completed_write_leaks_no_lock() {
                 .unwrap_or(response)
         });
 
-        let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(3600));
+        let lock = client.mutex("a").unwrap().ttl(Duration::from_hours(1));
         assert!(
             lock.try_acquire().await.unwrap_err().outcome_unknown(),
             "{code}"
@@ -402,7 +402,7 @@ async fn proxy_altering_timestamps_is_safe_and_diagnosed() {
         };
         let _holder = lock()
             .await
-            .ttl(Duration::from_secs(600))
+            .ttl(Duration::from_mins(10))
             .acquire()
             .await
             .unwrap();
@@ -605,7 +605,7 @@ async fn renewal_and_release_by_claim_outlast_write_rate_limit() {
         contents.execute(request)
     });
 
-    assert!(hold.renew(Duration::from_secs(60)).await.unwrap().is_some());
+    assert!(hold.renew(Duration::from_mins(1)).await.unwrap().is_some());
     hold.release().await.unwrap();
     assert!(client.inspect("a").await.unwrap().holders.is_empty());
 }

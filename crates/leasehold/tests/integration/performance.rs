@@ -153,7 +153,7 @@ fn idle_waiters_send_only_heartbeats() {
         let guard = holder
             .mutex("a")
             .unwrap()
-            .ttl(Duration::from_secs(60))
+            .ttl(Duration::from_mins(1))
             .acquire()
             .await
             .unwrap();
@@ -198,7 +198,7 @@ fn registry_entry_takes_at_most_130_bytes() {
         let changes: Vec<Change> = (first..first + 1_000).map(hold_entry).collect();
         let client = ClientRegistry {
             client: 7,
-            life: Duration::from_secs(60),
+            life: Duration::from_mins(1),
             client_info: "{}",
         };
         let call = registry(&space, client, &[], &changes);
@@ -401,7 +401,7 @@ fn many_locks_and_reconnects_use_at_most_three_connections() {
         }
         drop(guards);
         for task in waiting {
-            let result = tokio::time::timeout(Duration::from_secs(60), task).await;
+            let result = tokio::time::timeout(Duration::from_mins(1), task).await;
             let _ = result.unwrap().unwrap().unwrap();
         }
         assert!(connections(&server).len() <= 3);

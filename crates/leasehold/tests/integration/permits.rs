@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 const TTL: Duration = Duration::from_secs(4);
-const MAX_WAIT: Duration = Duration::from_secs(60);
+const MAX_WAIT: Duration = Duration::from_mins(1);
 
 async fn new_client(store: &MemoryStore) -> Client {
     connect(store, Client::builder()).await

@@ -380,7 +380,7 @@ async fn member_with_an_invisible_end_is_rejected() {
 #[tokio::test]
 async fn several_members_are_granted_together_or_not_at_all() {
     let client = connect(&MemoryStore::new()).await;
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     let pool = client.pool("gpu", 0..3).unwrap();
     let pair = pool
         .clone()

@@ -320,7 +320,7 @@ async fn failed_waiter_leaves_no_queue_entry() {
     })
     .await;
 
-    let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(60));
+    let lock = client.mutex("a").unwrap().ttl(Duration::from_mins(1));
     assert!(
         lock.acquire_timeout(Duration::from_millis(300))
             .await
@@ -613,7 +613,7 @@ async fn metric_counts_waiters_outside_the_queue() {
 
     let start = Stopwatch::start();
     while is_zero() {
-        assert!(start.elapsed() < Duration::from_secs(60));
+        assert!(start.elapsed() < Duration::from_mins(1));
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -623,7 +623,7 @@ async fn metric_counts_waiters_outside_the_queue() {
 async fn release_is_retried_while_the_notify_queue_is_full() {
     let server = PostgresServer::start();
     let client = Client::connect(&server.url()).await.unwrap();
-    let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(120));
+    let lock = client.mutex("a").unwrap().ttl(Duration::from_mins(2));
     let guard = lock.acquire().await.unwrap();
     server.query(
         "CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \

@@ -23,7 +23,7 @@ const MAX_PROBE_BYTES: u64 = 1000;
 /// A flood of listings sends so little that no write can wait long behind it.
 async fn assert_listings_share_reads(proxy: &Proxy, url: &str) {
     let client = Client::connect(url).await.unwrap();
-    let lock = client.mutex("held").unwrap().ttl(Duration::from_secs(600));
+    let lock = client.mutex("held").unwrap().ttl(Duration::from_mins(10));
     let guard = lock.acquire().await.unwrap();
     let bytes_of = async |listings: usize| {
         let before = proxy.throttle().total_bytes();
@@ -49,7 +49,7 @@ async fn assert_listings_share_reads(proxy: &Proxy, url: &str) {
 /// A release overtakes the inspections that were queued before it, so many of them see its result.
 async fn assert_release_overtakes_inspections(proxy: &Proxy, url: &str) {
     let client = Client::connect(url).await.unwrap();
-    let lock = client.mutex("other").unwrap().ttl(Duration::from_secs(600));
+    let lock = client.mutex("other").unwrap().ttl(Duration::from_mins(10));
     let guard = lock.acquire().await.unwrap();
 
     // The batches take long enough that a stall of the release's commit does not decide.

@@ -44,7 +44,7 @@ async fn check_connection_limit(url: &str, proxy: &Proxy) {
         let mut holding = JoinSet::new();
         for number in batch * 50..(batch + 1) * 50 {
             let lock = client.mutex(format!("held:{number}")).unwrap();
-            let lock = lock.ttl(Duration::from_secs(600));
+            let lock = lock.ttl(Duration::from_mins(10));
             holding.spawn(async move { lock.acquire().await.unwrap() });
         }
         guards.extend(holding.join_all().await);
@@ -114,7 +114,7 @@ async fn idle_request_rate(url: &str, proxy_url: &str, trip_count: impl Fn() -> 
     let _guard = holder
         .mutex("a")
         .unwrap()
-        .ttl(Duration::from_secs(60))
+        .ttl(Duration::from_mins(1))
         .acquire()
         .await
         .unwrap();

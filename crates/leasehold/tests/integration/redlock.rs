@@ -33,7 +33,7 @@ async fn connect_retrying(url: &str) -> Client {
     loop {
         match Client::connect(url).await {
             Ok(client) => return client,
-            Err(error) => assert!(start.elapsed() < Duration::from_secs(60), "{error}"),
+            Err(error) => assert!(start.elapsed() < Duration::from_mins(1), "{error}"),
         }
     }
 }
@@ -155,13 +155,13 @@ async fn renewal_leaves_no_vote_after_a_release_by_id() {
 
     let other = connect_retrying(&url).await;
     let hold = other.detached_hold("a", claim).unwrap();
-    let renew = async || hold.renew(Duration::from_secs(120)).await.unwrap().unwrap();
+    let renew = async || hold.renew(Duration::from_mins(2)).await.unwrap().unwrap();
     let delete_vote = || servers.0[2].query::<bool>(&["DEL", "leasehold:a"]);
     // A renewal replaces a missing vote, as soon as this client is connected to that server.
     let start = Instant::now();
     delete_vote();
     while !delete_vote() {
-        assert!(start.elapsed() < Duration::from_secs(60), "no new vote");
+        assert!(start.elapsed() < Duration::from_mins(1), "no new vote");
         renew().await;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

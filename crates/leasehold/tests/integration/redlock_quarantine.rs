@@ -7,7 +7,7 @@ use leasehold::{Client, GuardState};
 use std::time::Duration;
 
 /// No renewal reveals the loss while the test runs.
-const TTL: Duration = Duration::from_secs(300);
+const TTL: Duration = Duration::from_mins(5);
 
 #[tokio::test]
 async fn restart_without_quarantine_allows_two_holders() {

@@ -2,9 +2,10 @@
 
 use crate::support::scenarios::until;
 use leasehold::{ClaimState, Client, DetachedHold, ErrorKind, Guard, LossReason, Released};
+use std::assert_matches;
 use std::time::Duration;
 
-const TTL: Duration = Duration::from_secs(600);
+const TTL: Duration = Duration::from_mins(10);
 
 /// Returns the guard of one client, and its hold as another client sees it.
 async fn hold_lock(store: &str) -> (Guard, Client, DetachedHold) {
@@ -59,10 +60,7 @@ async fn resumed_guard_detects_revocation_before_third_of_ttl() {
     client.revoke("a", false).await.unwrap();
 
     until("no loss is reported", async || guard.remaining().is_zero()).await;
-    assert!(matches!(
-        guard.lost().await,
-        LossReason::Store | LossReason::Revoked
-    ));
+    assert_matches!(guard.lost().await, LossReason::Store | LossReason::Revoked);
 }
 
 #[tokio::test]

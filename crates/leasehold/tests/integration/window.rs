@@ -62,7 +62,7 @@ async fn overload_after_own_hold_is_not_reported_as_busy() {
     let store = MemoryStore::new();
     let client = connect(&store).await;
     // A cooldown rules out a hand-off, so the next task needs a new claim.
-    let lock = client.mutex("a").unwrap().min_hold(Duration::from_secs(60));
+    let lock = client.mutex("a").unwrap().min_hold(Duration::from_mins(1));
     let guard = lock.acquire().await.unwrap();
     store.freeze();
     let _tasks = start_acquires(orders(&client)).await;
@@ -94,7 +94,7 @@ async fn waiters_keep_their_order_and_block_no_other_lock() {
     );
     for task in tasks {
         // A waiter that has overtaken this one would keep the lock forever.
-        let guard = tokio::time::timeout(Duration::from_secs(60), task).await;
+        let guard = tokio::time::timeout(Duration::from_mins(1), task).await;
         drop(guard.unwrap().unwrap());
     }
 }
@@ -123,8 +123,8 @@ async fn set_waits_for_no_slot_after_its_timeout() {
     let store = MemoryStore::new();
     let client = connect(&store).await;
     // With these, a non-blocking acquire would wait for its slot for ten minutes.
-    let mut policy = HoldPolicy::with_ttl(Duration::from_secs(3600));
-    policy.max_heartbeat_interval = Duration::from_secs(600);
+    let mut policy = HoldPolicy::with_ttl(Duration::from_hours(1));
+    policy.max_heartbeat_interval = Duration::from_mins(10);
     let idle_client = connect(&MemoryStore::new()).await;
     let locks = [idle_client.mutex("a"), client.mutex("b")];
     let set = LockSet::new(locks.map(|lock| lock.unwrap().policy(policy))).unwrap();
@@ -132,7 +132,7 @@ async fn set_waits_for_no_slot_after_its_timeout() {
     let _tasks = start_acquires(orders(&client)).await;
 
     let acquire = set.acquire_timeout(Duration::from_nanos(1));
-    let result = tokio::time::timeout(Duration::from_secs(60), acquire).await;
+    let result = tokio::time::timeout(Duration::from_mins(1), acquire).await;
 
     assert!(result.unwrap().unwrap_err().is_overloaded());
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
 
-const INSTALL_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+const INSTALL_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// An installation method: its name, and a script that runs in an empty directory. `$SOURCE` is the
 /// checkout's URL, from which Cargo takes the last commit.

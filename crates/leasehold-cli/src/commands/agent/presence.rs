@@ -9,10 +9,10 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// How long the agent retries without progress at least. The default TTL is over by then.
-const MIN_CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
+const MIN_CLEANUP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Limits the sum of the times for which all pending releases are retried: a day for ten of them.
-const TOTAL_RETRY_LIMIT: Duration = Duration::from_secs(10 * 24 * 3600);
+const TOTAL_RETRY_LIMIT: Duration = Duration::from_hours(10 * 24);
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -12,7 +12,7 @@ use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 /// How long a bar is kept, unless it is evicted earlier.
-pub const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
+pub const MAX_AGE: Duration = Duration::from_hours(24);
 
 /// The limit for all locks together. Each bar takes about 400 bytes.
 const MAX_BARS: usize = 40_000;
@@ -308,7 +308,7 @@ mod tests {
         let [last_dropped, long_since] = history.complete_since.map(|since| since / 1000);
         let neighbours = [2, 1].map(|before| count(&format!("order:{}", last_dropped - before)));
         assert_eq!((neighbours, long_since), ([0, 1], 1));
-        history.expire(Duration::from_secs(29_100) + MAX_AGE);
+        history.expire(Duration::from_mins(485) + MAX_AGE);
         assert!(history.locks.len() <= 1002, "{}", history.locks.len());
     }
 }

@@ -15,10 +15,10 @@ use std::time::Duration;
 const MAX_PER_KIND: usize = 200;
 
 /// An incident that recurs within this time counts as the same one.
-pub const MAX_GAP: Duration = Duration::from_secs(600);
+pub const MAX_GAP: Duration = Duration::from_mins(10);
 
 /// Similar incidents form one group if they are less than this far apart.
-const MAX_GROUP_GAP: Duration = Duration::from_secs(60);
+const MAX_GROUP_GAP: Duration = Duration::from_mins(1);
 
 const MAX_LISTED: usize = 20;
 

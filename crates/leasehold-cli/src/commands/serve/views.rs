@@ -27,7 +27,7 @@ const MAX_ROW_CLAIMS: usize = 3;
 const MAX_INCIDENTS: usize = 30;
 
 /// How long a lock's row keeps its badge after a hold was lost, revoked or ended in an unknown way.
-const LOSS_BADGE_TTL: Duration = Duration::from_secs(600);
+const LOSS_BADGE_TTL: Duration = Duration::from_mins(10);
 
 /// The number of holders and of waiters that the page of a lock shows.
 const MAX_CLAIMS: usize = 200;

@@ -29,7 +29,7 @@ const IDLE_FACTOR: u32 = 4;
 /// The delay between two inspections of a lock whose holder changes constantly.
 const MIN_FOLLOW_INTERVAL: Duration = Duration::from_millis(50);
 
-const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+const SAVE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// A monotonic clock that counts suspend. It starts at the Unix time, but ignores wall-clock steps.
 #[derive(Clone, Copy, Debug)]

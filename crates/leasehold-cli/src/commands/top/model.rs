@@ -412,6 +412,7 @@ mod tests {
     use super::*;
     use crate::monitor::fixtures::{claim, lock_with, snapshot};
     use leasehold::{ClaimInfo, ClientInfo};
+    use std::assert_matches;
 
     fn lock(name: &str, age: u64, waiters: usize) -> Inspection {
         let mut holder = claim(1, age, age * 1000, 0);
@@ -591,7 +592,7 @@ mod tests {
     fn pane_stays_open_when_its_lock_is_free() {
         let mut model = model();
         press(&mut model, "j\n");
-        assert!(matches!(&model.pane, Pane::Lock(shown) if shown.waiters.len() == 2));
+        assert_matches!(&model.pane, Pane::Lock(shown) if shown.waiters.len() == 2);
         model.update(snapshot(1000, vec![lock("a:1", 6, 0)]));
         assert_eq!(
             model.pane,

@@ -691,7 +691,7 @@ mod tests {
 
     #[test]
     fn old_rows_are_shown_with_their_age() {
-        let mut model = Model::new(Duration::from_secs(3600));
+        let mut model = Model::new(Duration::from_hours(1));
         model.update(snapshot(0, vec![lock("a", 0)]));
         let mut status_at = |seconds| {
             let context = ScreenContext {

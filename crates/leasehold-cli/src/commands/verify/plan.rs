@@ -27,7 +27,7 @@ const MAX_TTL: Duration = Duration::from_secs(30);
 pub const FIRST_WITNESS: u64 = 1 << 32;
 
 /// Outlasts the failover of a managed service, and is the most that Redlock allows by default.
-const WITNESS_TTL: Duration = Duration::from_secs(300);
+const WITNESS_TTL: Duration = Duration::from_mins(5);
 
 /// No client can switch to the fallback while a witness is held. A switch takes this long anyway.
 const FALLBACK_WITNESS_TTL: Duration = Duration::from_secs(10);

@@ -25,7 +25,7 @@ use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 /// How long the workers may take to connect, and to finish their requests at the end.
-const WORKER_TIMEOUT: Duration = Duration::from_secs(60);
+const WORKER_TIMEOUT: Duration = Duration::from_mins(1);
 
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
 

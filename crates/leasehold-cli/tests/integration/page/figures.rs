@@ -209,7 +209,7 @@ fn healthy_workload_raises_no_alert_in_ten_minutes() {
     let _orders = spawn_hot_service(url, 50, |i| format!("payment:{i}"));
 
     let started = Instant::now();
-    while started.elapsed() < Duration::from_secs(600) {
+    while started.elapsed() < Duration::from_mins(10) {
         sleep(Duration::from_secs(5));
         let metrics = serve.metrics();
         let view = overview(&serve)["view"].take();

@@ -38,7 +38,7 @@ pub(super) fn spawn_busy_service(
             for i in 0..lock_count {
                 let lock = client.mutex(format!("order:{i}")).unwrap();
                 let hold_time = hold_time + Duration::from_millis(i * 37 % 200);
-                tokio::spawn(work(lock.ttl(Duration::from_secs(300)), hold_time));
+                tokio::spawn(work(lock.ttl(Duration::from_mins(5)), hold_time));
             }
         }
         let _ = stop_rx.await;

@@ -278,7 +278,7 @@ fn hold_many(env: &TestEnv, count: usize) -> (Vec<Guard>, Runtime) {
         let client = Client::connect(&env.redis.url()).await.unwrap();
         let acquire = async |number| {
             let lock = client.mutex(format!("order:{number}")).unwrap();
-            lock.ttl(Duration::from_secs(3600)).acquire().await.unwrap()
+            lock.ttl(Duration::from_hours(1)).acquire().await.unwrap()
         };
 
         // One at a time, each acquire would wait for its turn on a busy machine.

@@ -1,6 +1,7 @@
 //! From the first request to the grant: waiting, timeouts and cancellation.
 
 use super::*;
+use std::assert_matches;
 
 #[test]
 fn deadline_counts_from_send_not_from_reply() {
@@ -44,8 +45,9 @@ fn pushed_grant_for_unknown_request_is_ignored() {
         sim.make_grant(LeaseSpan::FromClaim(ReqNo(99))),
     ));
     assert_eq!(sim.events(), []);
-    assert!(
-        matches!(sim.request().verb, Verb::Claim(_)),
+    assert_matches!(
+        sim.request().verb,
+        Verb::Claim(_),
         "the claim is sent again"
     );
 }
@@ -64,7 +66,7 @@ fn expired_grant_is_released_and_never_reported() {
         sim.make_grant(LeaseSpan::FromClaim(claim.no)),
     ));
     assert_eq!(sim.events(), [Event::Failed(Failed::GrantTooLate)]);
-    assert!(matches!(sim.request().verb, Verb::Release { .. }));
+    assert_matches!(sim.request().verb, Verb::Release { .. });
 }
 
 #[test]
@@ -150,17 +152,14 @@ fn first_request_waits_for_initial_delay() {
     assert_eq!(sim.holder.poll_wake(), Some(now + HEARTBEAT_INTERVAL));
 
     sim.advance(HEARTBEAT_INTERVAL);
-    assert!(matches!(sim.request().verb, Verb::Claim(_)));
+    assert_matches!(sim.request().verb, Verb::Claim(_));
 }
 
 #[test]
 fn try_acquire_sends_once_and_does_not_queue() {
     let mut sim = TimedHolder::new(Wait::Once, HoldPolicy::default(), false);
     let claim = sim.request();
-    assert!(matches!(
-        claim.verb,
-        Verb::Claim(ClaimOptions { wait: false, .. })
-    ));
+    assert_matches!(claim.verb, Verb::Claim(ClaimOptions { wait: false, .. }));
     sim.claim_reply(claim.no, ClaimReply::Busy(blocker(5)));
     assert_eq!(
         sim.events(),
@@ -175,7 +174,7 @@ fn try_acquire_timeout_fails_and_withdraws_claim() {
     sim.request();
     sim.advance(HEARTBEAT_INTERVAL);
     assert_eq!(sim.events(), [Event::Failed(Failed::Error(Fault::Timeout))]);
-    assert!(matches!(sim.request().verb, Verb::Release { .. }));
+    assert_matches!(sim.request().verb, Verb::Release { .. });
 }
 
 #[test]
@@ -241,7 +240,7 @@ fn cancel_waits_for_claim_in_flight_and_releases_it() {
 
     sim.grant(claim.no, LeaseSpan::FromSend(TTL));
     let again = sim.request();
-    assert!(matches!(again.verb, Verb::Release { .. }));
+    assert_matches!(again.verb, Verb::Release { .. });
 
     sim.handle(Input::Reply(
         again.no,
@@ -325,5 +324,5 @@ fn waiter_retries_at_once_after_reconnect() {
     sim.claim_reply(claim.no, ClaimReply::Queued(blocker(60_000)));
     assert_eq!(sim.maybe_request(), None);
     sim.handle(Input::AskAgain);
-    assert!(matches!(sim.request().verb, Verb::Claim(_)));
+    assert_matches!(sim.request().verb, Verb::Claim(_));
 }

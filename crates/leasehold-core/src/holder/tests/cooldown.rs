@@ -54,7 +54,7 @@ fn cooldown_release_is_retried_until_deadline() {
 
 #[test]
 fn slowed_release_retries_rarely_until_its_lease_nearly_ends() {
-    let ttl = Duration::from_secs(600);
+    let ttl = Duration::from_mins(10);
     let mut sim = TimedHolder::holding(HoldPolicy {
         min_hold: ttl,
         ..HoldPolicy::with_ttl(ttl)

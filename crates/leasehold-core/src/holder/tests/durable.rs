@@ -1,6 +1,7 @@
 //! Durable locks reach a task only with a confirmed lease.
 
 use super::*;
+use std::assert_matches;
 
 const CONFIRMED: Confirmation = Confirmation::OnlineReplica;
 
@@ -72,7 +73,7 @@ fn grant_that_cannot_be_confirmed_is_released() {
     }
 
     assert!(sim.events().contains(&Event::Failed(Failed::GrantTooLate)));
-    assert!(matches!(sim.request().verb, Verb::Release { .. }));
+    assert_matches!(sim.request().verb, Verb::Release { .. });
 }
 
 #[test]
@@ -83,7 +84,7 @@ fn running_holder_neither_waits_nor_reserves_tokens() {
     let renewal = sim.request();
 
     assert_eq!(renewal.confirmation, Confirmation::None);
-    assert!(matches!(renewal.verb, Verb::Renew { tokens: 0, .. }));
+    assert_matches!(renewal.verb, Verb::Renew { tokens: 0, .. });
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The waiter that is next in line extends its queue entry.
 
 use super::*;
+use std::assert_matches;
 
 const MAX_AGE: Duration = Duration::from_millis(200);
 
@@ -54,7 +55,7 @@ fn grant_that_names_another_request_has_a_short_lease() {
 
         assert!(sim.holder.deadline().unwrap() < sim.now + HEARTBEAT_INTERVAL * 3);
         assert_eq!(sim.events(), []);
-        assert!(matches!(sim.request().verb, Verb::Renew { .. }));
+        assert_matches!(sim.request().verb, Verb::Renew { .. });
     }
 }
 
@@ -146,7 +147,7 @@ fn only_a_brief_wait_lets_work_start_before_the_renewal() {
 
         assert_eq!(sim.events() == [Event::Granted(token(7))], is_brief);
         assert!(sim.holder.deadline().unwrap() < sim.now + ttl * 3 / 4);
-        assert!(matches!(sim.request().verb, Verb::Renew { .. }));
+        assert_matches!(sim.request().verb, Verb::Renew { .. });
     }
 }
 

@@ -1,6 +1,7 @@
 //! Hand-offs within a process, in virtual time.
 
 use super::*;
+use std::assert_matches;
 
 #[test]
 fn hand_off_is_immediate_with_spare_tokens() {
@@ -189,12 +190,12 @@ fn hand_off_fails_and_releases_if_store_has_no_token() {
             [Event::Failed(Failed::GrantTooLate)],
             "{block:?}"
         );
-        assert!(matches!(
+        assert_matches!(
             sim.request().verb,
             Verb::Release {
                 keep: Duration::ZERO
             }
-        ));
+        );
     }
 }
 

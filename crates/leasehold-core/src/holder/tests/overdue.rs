@@ -1,6 +1,7 @@
 //! Replies that arrive after their request has timed out.
 
 use super::*;
+use std::assert_matches;
 
 /// Sends the first renewal, and lets it time out. Returns it with its send time.
 fn overdue_renewal(sim: &mut TimedHolder) -> (Request, Instant) {
@@ -70,7 +71,7 @@ fn overdue_renewal_is_repeated_only_after_its_reply() {
     assert!(sim.holder.poll_wake().unwrap() > sim.now);
 
     sim.handle(Input::Reply(renewal.no, Reply::Renew(Err(Fault::Down))));
-    assert!(matches!(sim.request().verb, Verb::Renew { .. }));
+    assert_matches!(sim.request().verb, Verb::Renew { .. });
 }
 
 #[test]
@@ -80,7 +81,7 @@ fn overdue_renewal_does_not_delay_the_release() {
 
     sim.handle(Input::Release);
 
-    assert!(matches!(sim.request().verb, Verb::Release { .. }));
+    assert_matches!(sim.request().verb, Verb::Release { .. });
 }
 
 #[test]
@@ -111,5 +112,5 @@ fn unanswered_claim_is_eventually_retried() {
 
     assert_eq!(wake, sim.now + HEARTBEAT_INTERVAL * MAX_OVERDUE_HEARTBEATS);
     sim.now = wake;
-    assert!(matches!(sim.request().verb, Verb::Claim(_)));
+    assert_matches!(sim.request().verb, Verb::Claim(_));
 }

@@ -182,7 +182,7 @@ impl Simulation {
 
     /// Runs until `condition` is true, for a minute at most.
     fn run_until(&mut self, description: &str, condition: impl Fn(&Simulation) -> bool) {
-        let end = self.now + Duration::from_secs(60);
+        let end = self.now + Duration::from_mins(1);
         while !condition(self) {
             assert!(self.step(end), "timed out waiting for {description}");
         }

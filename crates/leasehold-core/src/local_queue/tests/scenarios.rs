@@ -1,6 +1,7 @@
 //! What users see of a local queue: which task is next, and when the store gets the lock back.
 
 use super::*;
+use std::assert_matches;
 
 /// Two processes. In the first, one task holds the lock and `waiting` tasks wait.
 fn held_with_waiters(waiting: u32) -> Simulation {
@@ -189,7 +190,7 @@ fn wait_timeout_reports_contention_or_silent_store() {
         sim.advance(ms(79));
         assert_eq!(sim.processes[process].failed, []);
         sim.advance(ms(1));
-        assert!(matches!(sim.processes[process].failed[..], [(id, Failed::Held(_))] if id == task));
+        assert_matches!(sim.processes[process].failed[..], [(id, Failed::Held(_))] if id == task);
     }
 
     sim.release(0);
@@ -217,7 +218,7 @@ fn timeout_between_claims_reports_contention() {
     sim.frozen = true;
     assert!(!sim.release(0));
     sim.advance(ms(400));
-    assert!(matches!(sim.processes[0].failed[..], [(id, Failed::Held(_))] if id == task));
+    assert_matches!(sim.processes[0].failed[..], [(id, Failed::Held(_))] if id == task);
 }
 
 #[test]
@@ -314,7 +315,7 @@ fn try_acquire_fails_at_once_while_held() {
     sim.advance(ms(1));
     let task = sim.join(1);
     sim.advance(ms(1));
-    assert!(matches!(sim.processes[1].failed[..], [(id, Failed::Held(_))] if id == task));
+    assert_matches!(sim.processes[1].failed[..], [(id, Failed::Held(_))] if id == task);
     assert_eq!(sim.waiters(), 0);
     sim.release(0);
     sim.assert_drained();

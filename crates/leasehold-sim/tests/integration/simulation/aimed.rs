@@ -6,6 +6,7 @@ use leasehold_sim::{
     AimedFault, Control, Effect, Fault, FaultKind, Guarantee, Host, Job, JobEnd, Phase,
     RequestKind, Scenario, StoreKind, run,
 };
+use std::assert_matches;
 use std::time::Duration;
 
 /// A holder, a waiter and an idle operator.
@@ -102,8 +103,9 @@ fn revoked_detached_hold_cannot_be_renewed() {
 
         let history = run_checked(&scenario);
 
-        assert!(
-            matches!(history.attempts[0].detached_renewal, Some((_, false))),
+        assert_matches!(
+            history.attempts[0].detached_renewal,
+            Some((_, false)),
             "{store:?}"
         );
     }

@@ -5,6 +5,7 @@ use leasehold_sim::{
     AcquireOutcome, AimedFault, Attempt, Control, Effect, Fault, FaultKind, History, Host, Job,
     LockKind, RequestKind, Scenario, StoreKind, run_overloaded,
 };
+use std::assert_matches;
 use std::time::Duration;
 
 const HELD_LOCKS: usize = 5;
@@ -33,7 +34,7 @@ struct Flood {
 const BURST: Flood = Flood {
     tasks: FLOOD_SIZE,
     interval: Duration::ZERO,
-    timeout: Duration::from_secs(300),
+    timeout: Duration::from_mins(5),
     other_clients: 0,
 };
 
@@ -186,10 +187,7 @@ fn non_blocking_acquires_get_true_answers() {
 
     let (for_held_lock, others) = flood_attempts(&history).split_last().unwrap();
     assert_eq!(count_grants(others), others.len());
-    assert!(matches!(
-        for_held_lock.outcome,
-        Some((_, AcquireOutcome::Busy))
-    ));
+    assert_matches!(for_held_lock.outcome, Some((_, AcquireOutcome::Busy)));
 }
 
 #[test]
@@ -207,7 +205,7 @@ fn non_blocking_acquires_fail_soon_in_an_outage() {
 
     for attempt in flood_attempts(&history) {
         let (at, outcome) = attempt.outcome.as_ref().unwrap();
-        assert!(matches!(outcome, AcquireOutcome::Failed(_)), "{outcome:?}");
+        assert_matches!(outcome, AcquireOutcome::Failed(_));
         assert!(*at < FLOOD_START + SECOND * 5, "{at:?}");
     }
 }

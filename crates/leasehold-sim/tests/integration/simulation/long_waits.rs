@@ -4,6 +4,7 @@ use super::deadlocks::{mutex, run_checked, workload_of};
 use crate::support::{MS, SECOND};
 use leasehold_sim::StoreKind::{Database, Etcd, Kubernetes, Redis};
 use leasehold_sim::{Acquire, Limit, NestedHistory, NestedTask, Step, StoreKind, Target};
+use std::assert_matches;
 use std::time::Duration;
 
 const STORES: [StoreKind; 4] = [Redis, Database, Etcd, Kubernetes];
@@ -87,7 +88,7 @@ fn standby_and_candidate_get_no_warning() {
     let history = run_checked(&workload_of(Redis, tasks));
 
     let warnings = warnings(&history);
-    assert!(matches!(warnings[..], [(3, ..)]), "{warnings:?}");
+    assert_matches!(warnings[..], [(3, ..)]);
 }
 
 /// Five tasks hold the lock for `work_s` each, one after another. Task `n` runs on `host_of(n)`.

@@ -5,6 +5,7 @@ use leasehold_sim::{
     AcquireOutcome, Comeback, Control, Fault, FaultKind, Guarantee, Host, Job, LockKind, Scenario,
     StoreKind, Timeline, run,
 };
+use std::assert_matches;
 use std::time::Duration;
 
 const LOSSES: [(StoreKind, FaultKind); 8] = [
@@ -276,9 +277,6 @@ fn later_pause_is_unavailable_and_never_busy() {
 
     for attempt in [&attempts[1], &attempts[3]] {
         let outcome = &attempt.outcome;
-        assert!(
-            matches!(outcome, Some((_, AcquireOutcome::Failed(_)))),
-            "{outcome:?}"
-        );
+        assert_matches!(outcome, Some((_, AcquireOutcome::Failed(_))));
     }
 }

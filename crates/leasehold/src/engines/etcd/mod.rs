@@ -348,7 +348,7 @@ impl RecordStore for Etcd {
             has_cheap_conflicts: true,
             sweep_interval: None,
             // Each appended request remains a key until the record's next write, which long leases delay.
-            max_append_ttl: Duration::from_secs(60),
+            max_append_ttl: Duration::from_mins(1),
             appends_expire: true,
             ..StoreProperties::new(NAME)
         }

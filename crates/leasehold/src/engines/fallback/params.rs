@@ -47,7 +47,7 @@ pub(crate) struct Timeouts {
 
 impl Timeouts {
     pub(crate) const DEFAULT: Timeouts = Timeouts {
-        access_lease: Duration::from_secs(60),
+        access_lease: Duration::from_mins(1),
     };
 
     pub(crate) fn new(access_lease: Duration) -> Timeouts {

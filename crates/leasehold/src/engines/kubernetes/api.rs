@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// For this long after a failed connection, a 403 counts as an outage. A server that is starting
 /// denies every request until it has read the roles (kubernetes/kubernetes#121635).
-const STARTUP_LIMIT: Duration = Duration::from_secs(60);
+const STARTUP_LIMIT: Duration = Duration::from_mins(1);
 
 /// The API server of one namespace.
 pub(super) struct Api {

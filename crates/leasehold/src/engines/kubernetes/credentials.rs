@@ -127,7 +127,7 @@ const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A plugin that has not exited by then is started again.
-const MAX_RUN_TIME: Duration = Duration::from_secs(60);
+const MAX_RUN_TIME: Duration = Duration::from_mins(1);
 
 impl ExecPlugin {
     pub(super) fn new(

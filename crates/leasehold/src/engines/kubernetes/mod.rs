@@ -416,7 +416,7 @@ impl RecordStore for Kubernetes {
     fn properties(&self) -> StoreProperties {
         StoreProperties {
             // Each sweep fetches all leases of the namespace that have a record.
-            sweep_interval: Some(Duration::from_secs(60)),
+            sweep_interval: Some(Duration::from_mins(1)),
             max_heartbeat_interval: Duration::from_secs(10),
             queue_limit: QueueLimit::HTTP,
             // A poll sends no request. It keeps the watch open, which reports each change at once.

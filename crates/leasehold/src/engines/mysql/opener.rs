@@ -35,7 +35,7 @@ pub(super) struct MysqlOpener {
 
 /// A client without work for this long stops its pings, which would keep a database from scaling
 /// to zero.
-const MAX_IDLE_TIME: Duration = Duration::from_secs(300);
+const MAX_IDLE_TIME: Duration = Duration::from_mins(5);
 
 impl Opener for MysqlOpener {
     type Session = Session;

@@ -28,7 +28,7 @@ const MAX_FRESH_DELAY: Duration = Duration::from_millis(300);
 /// How long a renewal delays requests otherwise, when the credentials may have expired.
 const MAX_STALE_DELAY: Duration = Duration::from_secs(4);
 
-const MAX_FRESH_AGE: Duration = Duration::from_secs(60);
+const MAX_FRESH_AGE: Duration = Duration::from_mins(1);
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 

@@ -10,7 +10,7 @@ use crate::url::Url;
 use std::time::Duration;
 
 /// A larger skew gets a warning. S3 rejects requests from a host whose clock is 15 minutes off.
-const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
+const MAX_CLOCK_SKEW: Duration = Duration::from_mins(1);
 
 /// Checks the bucket at `url`.
 ///

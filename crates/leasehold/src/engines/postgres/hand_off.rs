@@ -119,7 +119,7 @@ mod tests {
 
             let mut expected = events_of(&result, stored.version);
             while !expected.is_empty() {
-                let event = Runtime::timeout(Duration::from_secs(60), events.recv()).await;
+                let event = Runtime::timeout(Duration::from_mins(1), events.recv()).await;
                 let index = expected
                     .iter()
                     .position(|text| Some(Some(text.clone())) == event);

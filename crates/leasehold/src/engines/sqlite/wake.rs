@@ -162,6 +162,7 @@ fn parse_file_name(name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     #[cfg(unix)]
@@ -184,11 +185,11 @@ mod tests {
             bound: LeaseSpan::FromClaim(ReqNo(9)),
         };
         let event = decode(encode(Push::Granted(grant)).as_bytes());
-        assert!(matches!(event, Some(Event::Granted(decoded)) if decoded == grant));
+        assert_matches!(event, Some(Event::Granted(decoded)) if decoded == grant);
         let event = decode(encode(Push::Revoked(claim)).as_bytes());
-        assert!(matches!(event, Some(Event::Revoked(decoded)) if decoded == claim));
+        assert_matches!(event, Some(Event::Revoked(decoded)) if decoded == claim);
         let event = decode(encode(Push::AskAgain(claim)).as_bytes());
-        assert!(matches!(event, Some(Event::AskAgain(decoded)) if decoded == claim));
+        assert_matches!(event, Some(Event::AskAgain(decoded)) if decoded == claim);
     }
 
     #[test]

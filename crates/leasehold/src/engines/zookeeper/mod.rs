@@ -146,7 +146,7 @@ const MAX_CACHED_VERSIONS: usize = 10_000;
 /// A node that was free for ten minutes may be deleted, and its version restarts at 0 when it is
 /// created again. This limit is shorter, so the cached version of a lock in use is never compared
 /// with that of such a new node.
-const MAX_CACHE_AGE: Duration = Duration::from_secs(300);
+const MAX_CACHE_AGE: Duration = Duration::from_mins(5);
 
 const PAGE_SIZE: usize = 256;
 

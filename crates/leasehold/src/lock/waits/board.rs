@@ -34,7 +34,7 @@ const SEARCH_RETRY_LIMIT: Duration = Duration::from_secs(5);
 const MAX_READS: usize = 4096;
 
 /// How long the store is left alone after it has rejected a notice, as by its access rules.
-const REJECTION_RETRY_INTERVAL: Duration = Duration::from_secs(600);
+const REJECTION_RETRY_INTERVAL: Duration = Duration::from_mins(10);
 
 /// How long a victim's error waits for its notice. Its process may exit right after that error.
 const VICTIM_NOTICE_TIMEOUT: Duration = Duration::from_millis(500);

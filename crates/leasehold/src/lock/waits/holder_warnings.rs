@@ -15,7 +15,7 @@ use std::time::Duration;
 pub(super) const LONG_HOLD_LIMIT: Duration = Duration::from_secs(30);
 
 /// The time between two warnings about one lock.
-const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+const WARNING_INTERVAL: Duration = Duration::from_mins(10);
 
 /// The shortest time between two reads of one lock.
 const MIN_READ_INTERVAL: Duration = Duration::from_secs(5);

@@ -131,7 +131,7 @@ impl Http {
         let now = self.runtime.now();
         let mut state = self.state.locked();
         if state.paused_until <= now {
-            state.write_limit_until = now + Duration::from_secs(300);
+            state.write_limit_until = now + Duration::from_mins(5);
         }
     }
 

@@ -201,6 +201,7 @@ pub(crate) fn ownership(path: &Path) -> Option<crate::runtime::disk::Ownership> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn network_file_system_is_unsafe_and_named() {
@@ -213,7 +214,7 @@ mod tests {
         ] {
             assert_eq!(classify_magic(magic), FileSystem::Unsafe(name.into()));
         }
-        assert!(matches!(classify_magic(0xEF53), FileSystem::Local(_)));
+        assert_matches!(classify_magic(0xEF53), FileSystem::Local(_));
         assert_eq!(classify_magic(0x0102_1994), FileSystem::InMemory);
         assert_eq!(classify_magic(0x794C_7630), FileSystem::Overlay);
     }

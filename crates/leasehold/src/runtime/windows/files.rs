@@ -156,6 +156,7 @@ fn to_wide(path: &Path) -> Vec<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn network_share_is_distinguished_from_local_drive() {
@@ -167,9 +168,6 @@ mod tests {
             assert_eq!(drive_of(Path::new(share)), None, "{share}");
         }
         assert_eq!(drive_of(Path::new("C:/locks")).unwrap(), r"C:\");
-        assert!(matches!(
-            file_system(&std::env::temp_dir()),
-            Ok(FileSystem::Local(_))
-        ));
+        assert_matches!(file_system(&std::env::temp_dir()), Ok(FileSystem::Local(_)));
     }
 }

@@ -231,7 +231,7 @@ async fn live_hold_renewed_by_claim_id_is_revoked_not_released() {
     let guard = one.mutex("a").unwrap().acquire().await.unwrap();
 
     let hold = two.detached_hold("a", guard.claim()).unwrap();
-    assert!(hold.renew(Duration::from_secs(60)).await.unwrap().is_some());
+    assert!(hold.renew(Duration::from_mins(1)).await.unwrap().is_some());
 
     hold.release().await.unwrap();
     assert_eq!(
@@ -249,7 +249,7 @@ async fn live_hold_renewed_by_claim_id_is_revoked_not_released() {
 #[tokio::test]
 async fn std_deadline_follows_lease_and_passes_on_loss() {
     let client = Client::connect("memory:std-deadline").await.unwrap();
-    let ttl = Duration::from_secs(600);
+    let ttl = Duration::from_mins(10);
     let guard = client.mutex("a").unwrap().ttl(ttl).acquire().await.unwrap();
     let left = || {
         guard

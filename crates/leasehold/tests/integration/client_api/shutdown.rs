@@ -65,7 +65,7 @@ async fn shutdown_cancels_work_and_keeps_min_hold() {
     let guard = one
         .mutex("a")
         .unwrap()
-        .min_hold(Duration::from_secs(3600))
+        .min_hold(Duration::from_hours(1))
         .acquire()
         .await
         .unwrap();

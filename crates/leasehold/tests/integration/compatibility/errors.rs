@@ -3,6 +3,7 @@
 use leasehold::{
     Error, ErrorKind, EventKind, Failure, HoldPolicy, NameError, PolicyError, ResourceName,
 };
+use std::assert_matches;
 use std::error::Error as _;
 use std::time::Duration;
 
@@ -57,8 +58,9 @@ fn errors_can_be_compared_and_observed() {
     assert_ne!(Failure::Error(Error::config("x")), Failure::Held);
 
     let what = EventKind::RequestFailed(Error::unavailable("x"));
-    assert!(
-        matches!(what, EventKind::RequestFailed(error) if error.kind() == ErrorKind::Unavailable)
+    assert_matches!(
+        what,
+        EventKind::RequestFailed(error) if error.kind() == ErrorKind::Unavailable
     );
 }
 

@@ -29,10 +29,10 @@ mod values;
 use std::time::Duration;
 
 /// Longer than any step takes on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Long enough that no lease expires during a test.
-const LONG_TTL: Duration = Duration::from_secs(3600);
+const LONG_TTL: Duration = Duration::from_hours(1);
 
 fn temp_sqlite_url() -> (tempfile::TempDir, String) {
     let folder = tempfile::tempdir().unwrap();

@@ -8,8 +8,8 @@ use leasehold_testkit::sentinel::{Deployment, PRIMARY_NAME, Sentinel};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-const LONG_TTL: Duration = Duration::from_secs(600);
-const LIMIT: Duration = Duration::from_secs(60);
+const LONG_TTL: Duration = Duration::from_mins(10);
+const LIMIT: Duration = Duration::from_mins(1);
 
 fn url_of(sentinel: &Sentinel) -> String {
     format!(

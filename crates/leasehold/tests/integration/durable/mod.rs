@@ -163,7 +163,7 @@ async fn unconfirmed_grant_does_not_block_other_clients() {
     let other = Client::connect(&primary.url()).await.unwrap();
     replica.freeze();
     // With this TTL, an unconfirmed grant that is not released would outlast the test.
-    let long_lock = |client: &Client| client.mutex("a").unwrap().ttl(Duration::from_secs(600));
+    let long_lock = |client: &Client| client.mutex("a").unwrap().ttl(Duration::from_mins(10));
     let durable = long_lock(&one).durable(Durability::Replicas(1));
     let waiter = tokio::spawn(async move { durable.acquire().await.unwrap() });
 
@@ -207,7 +207,7 @@ async fn unconfirmed_grant_shows_client_info() {
     let (primary, replica) = start_with_replica();
     let inspector = Client::connect(&primary.url()).await.unwrap();
     replica.freeze();
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + Duration::from_mins(1);
 
     loop {
         // Only a client's first claim takes the lock before the replica responds.
@@ -397,7 +397,7 @@ async fn fsync_lock_survives_server_crash() {
         return skip::server_lacks("WAITAOF");
     }
     let client = Client::connect(&server.url()).await.unwrap();
-    let long_lock = client.mutex("a").unwrap().ttl(Duration::from_secs(600));
+    let long_lock = client.mutex("a").unwrap().ttl(Duration::from_mins(10));
     let guard = long_lock
         .durable(Durability::Fsync)
         .acquire()

@@ -9,7 +9,7 @@ use leasehold_testkit::proxy::Proxy;
 use std::time::{Duration, Instant};
 use tokio::task::block_in_place;
 
-const TTL: Duration = Duration::from_secs(600);
+const TTL: Duration = Duration::from_mins(10);
 
 /// The wait lasts a second. A timer may fire a little early.
 const MIN_VAIN_WAIT: Duration = Duration::from_millis(900);

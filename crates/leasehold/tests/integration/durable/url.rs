@@ -7,10 +7,11 @@ use futures_util::future::join_all;
 use leasehold::{Client, Durability, Error, ErrorKind, Lock, LossReason};
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::skip;
+use std::assert_matches;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-const LONG_TTL: Duration = Duration::from_secs(600);
+const LONG_TTL: Duration = Duration::from_mins(10);
 
 async fn connect(server: &RedisServer, replicas: &str) -> Client {
     let url = format!("{}?replicas={replicas}", server.plain_url());
@@ -38,7 +39,7 @@ fn assert_names_replica(error: &Error, replica: &RedisServer) {
 }
 
 async fn await_replication_state(primary: &RedisServer, state: &str) {
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + Duration::from_mins(1);
     let info = || primary.query::<String>(&["INFO", "replication"]);
     while !info().contains(state) {
         assert!(Instant::now() < deadline, "{}", info());
@@ -232,10 +233,7 @@ async fn lost_replica_gets_one_warning_and_no_waits() {
 
     assert_eq!(count(&call_counts(&primary), "hello"), connections);
     let warnings = client.warnings();
-    assert!(
-        matches!(&warnings[..], [warning] if warning.contains("without an online replica")),
-        "{warnings:?}"
-    );
+    assert_matches!(&warnings[..], [warning] if warning.contains("without an online replica"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -14,7 +14,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
 
 const TTL: Duration = Duration::from_secs(8);
-const MAX_WAIT: Duration = Duration::from_secs(60);
+const MAX_WAIT: Duration = Duration::from_mins(1);
 
 /// The weight of a writer: more than all readers together, which weigh 1 each.
 const WRITER: i64 = 1000;
@@ -151,7 +151,7 @@ async fn check_labels(owner: &Client, other: &Client, lock: Lock) {
 }
 
 async fn check_set_min_hold(one: &Client, two: &Client) {
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     let guard = one
         .mutex("minimum")
         .unwrap()

@@ -7,6 +7,7 @@ use leasehold::engine::Operation;
 use leasehold::{ClaimId, Error, Token};
 use leasehold_core::{ClaimReply, ReleaseMode, ReleaseReply, RequestError};
 use leasehold_testkit::proxy::Proxy;
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 const COUNTER: &str = "leasehold:\u{1}token";
@@ -117,32 +118,28 @@ async fn batch_keeps_the_outcomes_of_its_locks_apart() {
 
     use ClaimReply::{Busy, Granted};
     use ReleaseReply::{Absent, Released, Taken};
-    assert!(
-        matches!(
-            released[1..],
-            [
-                Ok(Released),
-                Ok(Released),
-                Ok(Absent),
-                Ok(Taken(_)),
-                Err(_),
-                Ok(Released)
-            ]
-        ),
+    assert_matches!(
+        released[1..],
+        [
+            Ok(Released),
+            Ok(Released),
+            Ok(Absent),
+            Ok(Taken(_)),
+            Err(_),
+            Ok(Released)
+        ],
         "{released:?}"
     );
-    assert!(
-        matches!(
-            claimed[1..],
-            [
-                Ok(Granted(_)),
-                Ok(Busy(_)),
-                Ok(Granted(_)),
-                Ok(Busy(_)),
-                Err(_),
-                Ok(Granted(_))
-            ]
-        ),
+    assert_matches!(
+        claimed[1..],
+        [
+            Ok(Granted(_)),
+            Ok(Busy(_)),
+            Ok(Granted(_)),
+            Ok(Busy(_)),
+            Err(_),
+            Ok(Granted(_))
+        ],
         "{claimed:?}"
     );
     assert!(other.recv_grant(waiter).await.token > holds[2].1);
@@ -300,8 +297,9 @@ async fn unsubscribed_client_sees_force_release_inside_batch() {
     let (replies, ()) = join(claim_together(&client, 4), take_over).await;
 
     use ClaimReply::{Busy, Granted};
-    assert!(
-        matches!(replies[1..], [Ok(Granted(_)), Ok(Busy(_)), Ok(Granted(_))]),
+    assert_matches!(
+        replies[1..],
+        [Ok(Granted(_)), Ok(Busy(_)), Ok(Granted(_))],
         "{replies:?}"
     );
 }

@@ -74,7 +74,7 @@ async fn min_hold_cooldown_stays_listed_after_shutdown() {
     let guard = first
         .mutex("nightly")
         .unwrap()
-        .min_hold(Duration::from_secs(300))
+        .min_hold(Duration::from_mins(5))
         .acquire()
         .await
         .unwrap();

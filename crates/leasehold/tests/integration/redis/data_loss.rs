@@ -8,7 +8,7 @@ use tokio::time::timeout;
 /// A renewal is due every two seconds, long before the lease expires.
 const TTL: Duration = Duration::from_secs(6);
 
-const MAX_WAIT: Duration = Duration::from_secs(60);
+const MAX_WAIT: Duration = Duration::from_mins(1);
 
 #[tokio::test]
 async fn flush_is_reported_as_loss_and_tokens_rise() {

@@ -9,8 +9,8 @@ use leasehold_testkit::redis_service::{RedisService, Restriction};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-const TTL: Duration = Duration::from_secs(600);
-const LIMIT: Duration = Duration::from_secs(60);
+const TTL: Duration = Duration::from_mins(10);
+const LIMIT: Duration = Duration::from_mins(1);
 const COPIES: &str = "leasehold:\u{1}copies";
 
 fn start(policy: &str) -> RedisServer {

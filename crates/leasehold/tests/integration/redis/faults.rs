@@ -9,6 +9,7 @@ use leasehold_core::{ClaimReply, LeaseSpan, ReleaseReply};
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::skip;
 use leasehold_wire::Space;
+use std::assert_matches;
 use std::time::Duration;
 
 const COUNTER_KEY: &str = "leasehold:\u{1}token";
@@ -47,7 +48,7 @@ async fn abandoned_hold_release_is_retried_if_callback_agrees() {
         let lock = owner
             .mutex(format!("r{retry}"))
             .unwrap()
-            .ttl(Duration::from_secs(600));
+            .ttl(Duration::from_mins(10));
         let hold = lock.acquire().await.unwrap().detach().await.unwrap();
         let detached = client.detached_hold(&hold.resource, hold.claim).unwrap();
         proxy.lose_reply_to(hold.claim.to_string().as_bytes());
@@ -195,7 +196,7 @@ fn release_dropped_before_write_is_still_sent() {
     let client = runtime.block_on(async {
         let client = Client::open(&server.url()).await;
         let (claim, _) = client.hold("r").await;
-        let deadline = client.deadline(Duration::from_secs(60));
+        let deadline = client.deadline(Duration::from_mins(1));
         let request = Request {
             awaited: true,
             deadline,
@@ -454,10 +455,7 @@ async fn proxy_generated_reply_aborts_no_wait_or_hold() {
         proxy.fake_reply_to(guard.claim().to_string().as_bytes(), reply);
         // The client's registry entry also names the claim, and may get the reply instead.
         let released = guard.release().await.map_err(|error| error.kind());
-        assert!(
-            matches!(released, Ok(_) | Err(ErrorKind::Unavailable)),
-            "{released:?}"
-        );
+        assert_matches!(released, Ok(_) | Err(ErrorKind::Unavailable));
 
         eventually("the release is retried", || !has_keys(&server, "r")).await;
     }

@@ -4,6 +4,7 @@ use crate::support::redis::{RedisServer, residue};
 use crate::support::redis_client::{Client, name};
 use leasehold::ErrorKind;
 use leasehold_core::{ClaimReply, ReleaseReply, RenewReply};
+use std::assert_matches;
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -28,16 +29,16 @@ async fn foreign_lock_without_expiry_excludes_claims() {
         inspection.holders[0].foreign.as_deref(),
         Some("somebody else")
     );
-    assert!(matches!(
+    assert_matches!(
         client.claim("r", claim, 2, true).await.unwrap(),
         ClaimReply::Queued(_)
-    ));
+    );
 
     server.query::<()>(&["DEL", "leasehold:r"]);
-    assert!(matches!(
+    assert_matches!(
         client.claim("r", claim, 3, true).await.unwrap(),
         ClaimReply::Granted(_)
-    ));
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -116,10 +117,10 @@ async fn foreign_value_that_resembles_claim_id_is_not_modified() {
     assert_eq!(inspection.holders[0].foreign.as_deref(), Some(foreign));
 
     server.query::<()>(&["DEL", "leasehold:r"]);
-    assert!(matches!(
+    assert_matches!(
         client.claim("r", waiter, 3, true).await.unwrap(),
         ClaimReply::Granted(_)
-    ));
+    );
     assert_eq!(
         client.release("r", waiter).await.unwrap(),
         ReleaseReply::Released
@@ -142,19 +143,16 @@ async fn claim_script_marks_leasehold_lock_but_not_foreign_lock() {
     other.hold("ours").await;
     let waiter = contended_claim("ours").await;
     let (holder, _) = other.hold("ours").await;
-    assert!(matches!(
+    assert_matches!(
         client.claim("ours", waiter, 1, true).await.unwrap(),
         ClaimReply::Queued(_)
-    ));
+    );
     assert_eq!(
         other.release("ours", holder).await.unwrap(),
         ReleaseReply::Released
     );
     let renewal = client.renew("ours", waiter).await.unwrap();
-    assert!(
-        matches!(renewal, RenewReply::Renewed(_)),
-        "the lock was handed off"
-    );
+    assert_matches!(renewal, RenewReply::Renewed(_), "the lock was handed off");
     client.release("ours", waiter).await.unwrap();
 
     other.hold("theirs").await;
@@ -162,7 +160,7 @@ async fn claim_script_marks_leasehold_lock_but_not_foreign_lock() {
     for foreign in ["0a1b2c3d4e5f60718293a4b5c6d7e8f9", "anything"] {
         server.query::<()>(&["SET", "leasehold:theirs", foreign]);
         let reply = client.claim("theirs", waiter, 1, true).await.unwrap();
-        assert!(matches!(reply, ClaimReply::Queued(_)), "{reply:?}");
+        assert_matches!(reply, ClaimReply::Queued(_));
         assert_eq!(
             server.query::<String>(&["GET", "leasehold:theirs"]),
             foreign
@@ -179,20 +177,17 @@ async fn hold_without_plus_suffix_is_renewed_and_handed_off() {
 
     // The first schema version wrote the value like this.
     server.query::<()>(&["SET", "leasehold:r", &holder.to_string(), "KEEPTTL"]);
-    assert!(matches!(
+    assert_matches!(
         client.renew("r", holder).await.unwrap(),
         RenewReply::Renewed(_)
-    ));
+    );
     assert_eq!(
         client.release("r", holder).await.unwrap(),
         ReleaseReply::Released
     );
 
     let renewal = client.renew("r", waiter).await.unwrap();
-    assert!(
-        matches!(renewal, RenewReply::Renewed(_)),
-        "the lock was handed off"
-    );
+    assert_matches!(renewal, RenewReply::Renewed(_), "the lock was handed off");
     assert_eq!(
         client.release("r", waiter).await.unwrap(),
         ReleaseReply::Released

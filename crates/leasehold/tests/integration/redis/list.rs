@@ -66,7 +66,7 @@ async fn large_registry_is_extended_without_rewrite_and_repaired() {
 
     while extensions < 3 {
         assert!(
-            start.elapsed() < Duration::from_secs(120),
+            start.elapsed() < Duration::from_mins(2),
             "no three small writes in a row"
         );
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -92,7 +92,7 @@ async fn list_may_exceed_pubsub_output_buffer_limit() {
     let limit = ["--client-output-buffer-limit", "pubsub", "1mb", "1mb", "1"];
     let server = RedisServer::start_with(&limit);
     let space = Space::new(Space::DEFAULT_PREFIX).unwrap();
-    let ttl = Duration::from_secs(600);
+    let ttl = Duration::from_mins(10);
     let client_entry = ClientRegistry {
         client: 7,
         life: ttl,
@@ -145,7 +145,7 @@ async fn list_shows_50_000_locks_of_a_dead_cluster_shard() {
     let space = Space::new(Space::DEFAULT_PREFIX).unwrap().on_cluster();
     let header = ClientRegistry {
         client: 7,
-        life: Duration::from_secs(600),
+        life: Duration::from_mins(10),
         client_info: "{}",
     };
     let change = |serial: usize| Change {
@@ -161,7 +161,7 @@ async fn list_shows_50_000_locks_of_a_dead_cluster_shard() {
     }
     cluster.nodes[dead].kill();
 
-    let listed = tokio::time::timeout(Duration::from_secs(60), client.list()).await;
+    let listed = tokio::time::timeout(Duration::from_mins(1), client.list()).await;
 
     let listed = listed.expect("the time is quadratic").unwrap();
     let is_registered = |lock: &&Inspection| lock.holders[0].claim.unwrap().client() == 7;
@@ -213,7 +213,7 @@ fn registry_expires_with_its_longest_ttl() {
     let server = RedisServer::start();
     let space = Space::new(Space::DEFAULT_PREFIX).unwrap();
     let short = Duration::from_millis(400);
-    let long = Duration::from_secs(3600);
+    let long = Duration::from_hours(1);
     let hold = |client, ttl| Detach {
         claim: ClaimId::new(client, 7),
         life: ttl,
@@ -278,7 +278,7 @@ async fn registry_drops_only_expired_cooldowns_and_detached_holds() {
     let client = leasehold::Client::connect(&server.url()).await.unwrap();
     let other = leasehold::Client::connect(&server.url()).await.unwrap();
     let short = Duration::from_secs(2);
-    let long = Duration::from_secs(600);
+    let long = Duration::from_mins(10);
     let held = client
         .mutex("held")
         .unwrap()
@@ -358,7 +358,7 @@ async fn client_info_without_usage_has_no_report() {
     let info = r#"{"host":"h","pid":1,"program":"earlier"}"#;
     let client = ClientRegistry {
         client: 7,
-        life: Duration::from_secs(600),
+        life: Duration::from_mins(10),
         client_info: info,
     };
     let claim = ClaimId::new(7, 1);

@@ -170,7 +170,7 @@ async fn check_cleanup(fault: &'static str, inject: fn(&mut RedisServer, &Proxy)
         (client, guard)
     };
     let (_client, to_release) = hold(TTL).await;
-    let (to_shut_down, held) = hold(Duration::from_secs(60)).await;
+    let (to_shut_down, held) = hold(Duration::from_mins(1)).await;
     let to_drop = hold(Duration::from_secs(61)).await;
     inject(&mut server, &proxy);
     let start = Stopwatch::start();
@@ -245,7 +245,7 @@ async fn claim_revoked_before_incr_is_not_granted() {
     let server = RedisServer::start();
     let proxy = Proxy::for_port(server.port());
     let client = connect(&proxy.url()).await;
-    let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(60));
+    let lock = client.mutex("a").unwrap().ttl(Duration::from_mins(1));
     check_split_claim(async { lock.acquire().await.unwrap() }, &server, &proxy).await;
 }
 
@@ -264,7 +264,7 @@ async fn claim_revoked_before_incr_is_not_granted_without_pubsub() {
     ]);
     let proxy = Proxy::for_port(server.port());
     let client = connect(&proxy.url().replace("//", "//app:x@")).await;
-    let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(60));
+    let lock = client.mutex("a").unwrap().ttl(Duration::from_mins(1));
     check_split_claim(async { lock.acquire().await.unwrap() }, &server, &proxy).await;
 }
 

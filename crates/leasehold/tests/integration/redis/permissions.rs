@@ -5,6 +5,7 @@ use crate::support::redis_client::{Client, long_terms};
 use leasehold::ErrorKind;
 use leasehold::engine::Operation;
 use leasehold_core::{ClaimReply, LeaseSpan, ReleaseMode, ReleaseReply};
+use std::assert_matches;
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -137,7 +138,7 @@ async fn acl_without_pubsub_falls_back_to_polling() {
         );
 
         let reply = second.claim("r", waiter, req_no.0 + 1, true).await.unwrap();
-        assert!(matches!(reply, ClaimReply::Granted(_)), "{user}: {reply:?}");
+        assert_matches!(reply, ClaimReply::Granted(_), "{user}: {reply:?}");
 
         second.release("r", waiter).await.unwrap();
     }

@@ -8,7 +8,7 @@ use leasehold_testkit::proxy::Proxy;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-const TTL: Duration = Duration::from_secs(600);
+const TTL: Duration = Duration::from_mins(10);
 const DELAY: Duration = Duration::from_millis(5);
 
 async fn take_permit(client: &Client) -> Guard {

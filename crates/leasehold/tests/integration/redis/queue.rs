@@ -7,6 +7,7 @@ use crate::support::redis_client::{Client, long_terms, name};
 use leasehold::ClaimId;
 use leasehold_core::{ClaimReply, ReleaseReply, RenewReply};
 use leasehold_wire::{Keys, Space};
+use std::assert_matches;
 
 fn keys() -> Keys {
     Space::new(Space::DEFAULT_PREFIX).unwrap().keys(&name("r"))
@@ -46,8 +47,9 @@ async fn dead_queue_entries_are_skipped_in_bounded_steps() {
     );
 
     let renewal = client.renew("r", waiter).await.unwrap();
-    assert!(
-        matches!(renewal, RenewReply::Renewed(_)),
+    assert_matches!(
+        renewal,
+        RenewReply::Renewed(_),
         "the waiter behind them is granted"
     );
 
@@ -67,17 +69,14 @@ async fn overtaking_holder_hands_off_after_waiter_heartbeat() {
     let (overtaker, _) = newcomer.hold("r").await;
 
     let heartbeat = client.claim("r", waiter, 2, true).await.unwrap();
-    assert!(matches!(heartbeat, ClaimReply::Queued(_)), "{heartbeat:?}");
+    assert_matches!(heartbeat, ClaimReply::Queued(_));
     assert_eq!(
         newcomer.release("r", overtaker).await.unwrap(),
         ReleaseReply::Released
     );
 
     let renewal = client.renew("r", waiter).await.unwrap();
-    assert!(
-        matches!(renewal, RenewReply::Renewed(_)),
-        "the lock was handed off"
-    );
+    assert_matches!(renewal, RenewReply::Renewed(_), "the lock was handed off");
 
     client.release("r", waiter).await.unwrap();
     assert!(residue(&server).is_empty());
@@ -92,10 +91,10 @@ async fn release_is_normal_after_last_waiter_withdraws() {
 
     client.release("r", waiter).await.unwrap();
 
-    assert!(matches!(
+    assert_matches!(
         client.renew("r", holder).await.unwrap(),
         RenewReply::Renewed(_)
-    ));
+    );
     assert_eq!(
         client.release("r", holder).await.unwrap(),
         ReleaseReply::Released
@@ -198,10 +197,10 @@ async fn waiters_keep_order_after_pause_longer_than_entry_ttl() {
         let mut request = client.claim_req("r", claim, req_no, true);
         request.terms.entry_ttl = entry_ttl;
         request.terms.heartbeat_interval = entry_ttl / 3;
-        assert!(matches!(
+        assert_matches!(
             client.engine.claim(request).await,
             Ok(ClaimReply::Queued(_))
-        ));
+        );
     };
     let waiters = [(); 6].map(|()| client.new_id());
     for claim in waiters {
@@ -258,10 +257,10 @@ async fn waiters_rejoin_evicted_queue() {
         server.query::<()>(&["DEL", &lost_key]);
 
         for claim in [second, first] {
-            assert!(matches!(
+            assert_matches!(
                 client.claim("r", claim, req_no.0 + 1, true).await.unwrap(),
                 ClaimReply::Queued(_)
-            ));
+            );
         }
 
         client.release("r", holder).await.unwrap();

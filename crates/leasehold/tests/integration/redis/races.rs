@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
 /// Longer than any test, so that only a release frees these locks.
-const LONG_TTL: Duration = Duration::from_secs(600);
+const LONG_TTL: Duration = Duration::from_mins(10);
 
 const URL_VAR: &str = "LEASEHOLD_TEST_URL";
 

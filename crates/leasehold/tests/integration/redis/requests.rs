@@ -3,6 +3,7 @@
 use crate::support::redis::{RedisServer, call_counts, count, residue};
 use crate::support::redis_client::Client;
 use leasehold_core::{ClaimReply, LeaseSpan, ReleaseReply};
+use std::assert_matches;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn uncontended_cycle_takes_two_requests() {
@@ -115,10 +116,10 @@ async fn hand_off_takes_two_requests_after_first_contention() {
         other.recv_grant(waiter).await;
         holder = waiter;
         waiter = one.new_id();
-        assert!(matches!(
+        assert_matches!(
             one.claim("r", waiter, 1, true).await.unwrap(),
             ClaimReply::Queued(_)
-        ));
+        );
         std::mem::swap(&mut one, &mut other);
     }
 
@@ -142,15 +143,15 @@ async fn pushed_grant_has_latest_request_number_and_higher_token() {
     let (holder, token) = first.hold("r").await;
 
     let (waiter, req_no) = second.enqueue("r").await;
-    assert!(matches!(
+    assert_matches!(
         second.claim("r", waiter, req_no.0 + 5, true).await.unwrap(),
         ClaimReply::Queued(_)
-    ));
+    );
     // A late request changes nothing.
-    assert!(matches!(
+    assert_matches!(
         second.claim("r", waiter, req_no.0 + 2, true).await.unwrap(),
         ClaimReply::Queued(_)
-    ));
+    );
 
     first.release("r", holder).await.unwrap();
     let grant = second.recv_grant(waiter).await;

@@ -4,6 +4,7 @@ use crate::support::redis::RedisServer;
 use crate::support::redis_client::{Client, NO_COOLDOWN};
 use leasehold::engine::{Operation, Request};
 use leasehold_core::{ClaimReply, ReleaseReply};
+use std::assert_matches;
 use std::time::Duration;
 
 #[test]
@@ -18,7 +19,7 @@ fn request_can_be_polled_without_runtime() {
     let claim = client.new_id();
 
     let reply = block_on(client.engine.claim(client.claim_req("r", claim, 1, true))).unwrap();
-    assert!(matches!(reply, ClaimReply::Granted(_)));
+    assert_matches!(reply, ClaimReply::Granted(_));
 
     let release = Request {
         awaited: true,
@@ -36,7 +37,7 @@ fn request_can_be_polled_without_runtime() {
             .claim(client.claim_req("r", client.new_id(), 1, true)),
     )
     .unwrap();
-    assert!(matches!(reply, ClaimReply::Granted(_)));
+    assert_matches!(reply, ClaimReply::Granted(_));
 
     let connections = || {
         server

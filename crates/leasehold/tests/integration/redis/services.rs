@@ -8,6 +8,7 @@ use leasehold::{Client, ErrorKind, HoldPolicy, Lock, Released};
 use leasehold_core::{ClaimReply, LeaseSpan, ReleaseReply, ReqNo};
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::redis_service::{REJECTION, RedisService, Restriction};
+use std::assert_matches;
 use std::time::Duration;
 
 const SHARDED: [Restriction; 3] = [
@@ -358,5 +359,5 @@ async fn lua_5_4_compares_request_numbers_as_numbers() {
         LeaseSpan::FromClaim(ReqNo(10))
     );
     let reply = second.claim("a", waiter, 11, true).await.unwrap();
-    assert!(matches!(reply, ClaimReply::Granted(_)), "{reply:?}");
+    assert_matches!(reply, ClaimReply::Granted(_));
 }

@@ -24,7 +24,7 @@ use tokio::time::sleep;
 const SLOW: Duration = Duration::from_secs(5);
 
 /// Longer than a client waits for a lookup.
-const STUCK: Duration = Duration::from_secs(60);
+const STUCK: Duration = Duration::from_mins(1);
 
 /// Half of the time after which a client gives up on a lookup.
 const WITHOUT_LOOKUP_LIMIT: Duration = Duration::from_secs(12);

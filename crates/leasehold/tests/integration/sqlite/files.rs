@@ -1,6 +1,7 @@
 //! The database's files: deleted, damaged, foreign, linked, unwritable, or on a full disk.
 
 use super::*;
+use std::assert_matches;
 
 #[tokio::test]
 async fn deleted_database_is_reported_as_loss_and_recreated() {
@@ -10,10 +11,10 @@ async fn deleted_database_is_reported_as_loss_and_recreated() {
     let claim = holder.must_claim("a", long_terms()).await;
 
     let request = as_waiter(waiter.new_claim("a", long_terms()), ReqNo(1));
-    assert!(matches!(
+    assert_matches!(
         waiter.engine.claim(request.clone()).await,
         Ok(ClaimReply::Queued(_))
-    ));
+    );
 
     fs::remove_file(db.path()).unwrap();
     let renewal = renew_request("a", claim);
@@ -23,19 +24,20 @@ async fn deleted_database_is_reported_as_loss_and_recreated() {
     );
 
     let request = as_waiter(request, ReqNo(2));
-    assert!(matches!(
+    assert_matches!(
         waiter.engine.claim(request).await,
         Ok(ClaimReply::Granted(_))
-    ));
-    assert!(
-        matches!(waiter.events.recv().await, Some(Event::AskAgain(_))),
+    );
+    assert_matches!(
+        waiter.events.recv().await,
+        Some(Event::AskAgain(_)),
         "waiters must retry"
     );
     // Both are on the same new file.
-    assert!(matches!(
+    assert_matches!(
         holder.try_claim("a", long_terms()).await,
         ClaimReply::Busy(_)
-    ));
+    );
     assert_eq!(db.file_mode(&db.path()), 0o600);
 }
 
@@ -68,10 +70,10 @@ async fn assert_single_holder(db: &TestDb, holder: &Client, claim: ClaimId) {
     let renewal = renew_request("a", claim);
     let is_lost = holder.engine.renew(renewal).await.unwrap() == RenewReply::Lost;
     assert_eq!(is_granted, is_lost, "exactly one of them holds");
-    assert!(matches!(
+    assert_matches!(
         holder.try_claim("a", long_terms()).await,
         ClaimReply::Busy(_)
-    ));
+    );
     assert_eq!(db.spawn("try", "a").read_report("reply"), "busy");
 }
 
@@ -324,9 +326,9 @@ async fn symlink_reaches_same_locks() {
     client.must_claim("a", long_terms()).await;
     let link = db.directory().join("link.db");
     std::os::unix::fs::symlink(db.path(), &link).unwrap();
-    assert!(matches!(
+    assert_matches!(
         db.client_at(&link).try_claim("a", long_terms()).await,
         ClaimReply::Busy(_)
-    ));
+    );
     assert!(!Path::new(&format!("{}-wake", link.display())).exists());
 }

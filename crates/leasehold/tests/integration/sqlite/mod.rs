@@ -14,6 +14,7 @@ use processes::{
     Client, Process, TestDb, as_waiter, block_on, is_root, long_terms, name, release_request,
     run_job, short_terms,
 };
+use std::assert_matches;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -132,10 +133,10 @@ async fn release_wakes_waiter_in_other_process() {
     let request = as_waiter(client.new_claim("a", long_terms()), ReqNo(7));
 
     let claim = request.claim;
-    assert!(matches!(
+    assert_matches!(
         client.engine.claim(request).await,
         Ok(ClaimReply::Queued(_))
-    ));
+    );
 
     holder.close_stdin();
     let grant = client.recv_grant().await;
@@ -260,10 +261,7 @@ async fn deleted_socket_is_recreated_and_waiters_retry() {
     let mut client = db.client();
     fs::remove_dir_all(db.wake_dir()).unwrap();
     let claim = client.must_claim("a", long_terms()).await;
-    assert!(matches!(
-        client.events.recv().await,
-        Some(Event::AskAgain(_))
-    ));
+    assert_matches!(client.events.recv().await, Some(Event::AskAgain(_)));
     assert_eq!(db.socket_count(), 1);
     client.release("a", claim).await;
 }
@@ -348,15 +346,9 @@ async fn mutex_granted_after_readers_is_stored_with_capacity_one() {
         ..reader.new_claim("a", long_terms())
     };
     let claim = read.claim;
-    assert!(matches!(
-        reader.engine.claim(read).await,
-        Ok(ClaimReply::Granted(_))
-    ));
+    assert_matches!(reader.engine.claim(read).await, Ok(ClaimReply::Granted(_)));
     let request = as_waiter(mutex.new_claim("a", long_terms()), ReqNo(1));
-    assert!(matches!(
-        mutex.engine.claim(request).await,
-        Ok(ClaimReply::Queued(_))
-    ));
+    assert_matches!(mutex.engine.claim(request).await, Ok(ClaimReply::Queued(_)));
 
     reader.release("a", claim).await;
     mutex.recv_grant().await;
@@ -416,10 +408,10 @@ fn request_does_not_read_middle_of_long_queue() {
             spare: 0,
         };
         let request = Request::new(name("a"), claim, long_terms(), Operation::Claim(options));
-        assert!(matches!(
+        assert_matches!(
             block_on(client.engine.claim(request)),
             Ok(ClaimReply::Queued(_))
-        ));
+        );
     };
     let holder = block_on(client.must_claim("a", long_terms()));
     let waiters: Vec<ClaimId> = (0..100).map(|_| client.fresh_claim()).collect();

@@ -13,6 +13,7 @@ use leasehold_core::{
 use leasehold_testkit::child;
 use rusqlite::Connection;
 use rustix::fs::{FlockOperation, flock};
+use std::assert_matches;
 use std::env;
 use std::fs::{self, File};
 use std::future::Future;
@@ -29,7 +30,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 
-const MAX_WAIT: Duration = Duration::from_secs(60);
+const MAX_WAIT: Duration = Duration::from_mins(1);
 const JOB_VAR: &str = "LEASEHOLD_TEST_JOB";
 const DATABASE_VAR: &str = "LEASEHOLD_TEST_DATABASE";
 const NOBODY_ID: u32 = 65_534;
@@ -551,10 +552,10 @@ async fn fill_disk(client: &Client) {
 /// Queues for the lock, and waits to be killed.
 async fn queue(client: &Client, resource: &str) {
     let request = as_waiter(client.new_claim(resource, long_terms()), ReqNo(1));
-    assert!(matches!(
+    assert_matches!(
         client.engine.claim(request).await.unwrap(),
         ClaimReply::Queued(_)
-    ));
+    );
     report("queued", "");
     thread::sleep(MAX_WAIT * 10);
 }

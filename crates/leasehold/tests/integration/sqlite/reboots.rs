@@ -1,6 +1,7 @@
 //! Rows from another boot, whose times mean nothing on the current clock.
 
 use super::*;
+use std::assert_matches;
 
 #[tokio::test]
 async fn row_of_other_boot_expires_if_unchanged_for_full_ttl() {
@@ -12,10 +13,10 @@ async fn row_of_other_boot_expires_if_unchanged_for_full_ttl() {
     tokio::time::sleep(short_terms().ttl * 2).await;
 
     let first_seen = client.runtime.now();
-    assert!(matches!(
+    assert_matches!(
         client.try_claim("a", short_terms()).await,
         ClaimReply::Busy(_)
-    ));
+    );
 
     client.claim_until_granted("a", short_terms()).await;
     assert!(
@@ -32,10 +33,10 @@ async fn row_of_other_boot_expires_across_short_lived_clients() {
     client.engine.close().await.unwrap();
     db.mark_other_boot("holder");
     let short_lived = db.client();
-    assert!(matches!(
+    assert_matches!(
         short_lived.try_claim("a", short_terms()).await,
         ClaimReply::Busy(_)
-    ));
+    );
     short_lived.engine.close().await.unwrap();
     tokio::time::sleep(short_terms().ttl + Duration::from_millis(50)).await;
     db.client().must_claim("a", short_terms()).await;
@@ -48,10 +49,10 @@ async fn update_restarts_expiry_of_row_of_other_boot() {
     client.must_claim("a", short_terms()).await;
     db.mark_other_boot("holder");
     for _ in 0..8 {
-        assert!(matches!(
+        assert_matches!(
             client.try_claim("a", short_terms()).await,
             ClaimReply::Busy(_)
-        ));
+        );
         tokio::time::sleep(short_terms().ttl / 4).await;
         db.raw()
             .execute("UPDATE holder SET version = version + 1", [])

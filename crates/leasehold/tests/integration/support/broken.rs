@@ -258,8 +258,8 @@ impl BrokenEngine {
             Flaw::GrantsEveryClaim => return Ok(ClaimReply::Granted(self.fake_grant(&req))),
             Flaw::BusyClaimIsQueued => req = with_wait(req, true),
             Flaw::ExpiresEarly => req.terms.ttl = ttl / 4,
-            Flaw::NeverExpires => req.terms.ttl = Duration::from_secs(86_400),
-            Flaw::WaitersNeverExpire => req.terms.entry_ttl = Duration::from_secs(86_400),
+            Flaw::NeverExpires => req.terms.ttl = Duration::from_hours(24),
+            Flaw::WaitersNeverExpire => req.terms.entry_ttl = Duration::from_hours(24),
             Flaw::MarginIsIgnored => req.terms.heartbeat_interval = Duration::ZERO,
             Flaw::HandOffLastsFullTtl => req.terms.entry_ttl = ttl,
             Flaw::LockDelayIsIgnored => req.terms.lock_delay = Duration::ZERO,
@@ -328,7 +328,7 @@ impl BrokenEngine {
                 }
             }
             Flaw::ExpiresEarly => req.terms.ttl = ttl / 4,
-            Flaw::NeverExpires => req.terms.ttl = Duration::from_secs(86_400),
+            Flaw::NeverExpires => req.terms.ttl = Duration::from_hours(24),
             Flaw::LockDelayIsIgnored => req.terms.lock_delay = Duration::ZERO,
             Flaw::DetachIsForgotten => req.operation = without_detach(req.operation),
             Flaw::RenewalKeepsOnePermit => req.want = PermitRequest::new(1, u32::MAX).unwrap(),
@@ -423,7 +423,7 @@ impl BrokenEngine {
     fn force_cooldown(&self, req: Request) -> Result<ReleaseReply, Error> {
         let mut retry = self.state.lock().unwrap().last_requests[&req.claim].clone();
         self.release(releasing(req.clone(), ReleaseMode::RevokeNow))?;
-        retry.terms.ttl = Duration::from_secs(60);
+        retry.terms.ttl = Duration::from_mins(1);
         self.claim(retry)?;
         self.release(req)
     }

@@ -67,7 +67,7 @@ impl RedisCluster {
         });
 
         // A new node has a short timeout, which speeds up the gossip that forms the cluster.
-        cluster.set_node_timeout(Duration::from_secs(600));
+        cluster.set_node_timeout(Duration::from_mins(10));
         cluster
     }
 
@@ -106,7 +106,7 @@ impl RedisCluster {
     }
 
     fn wait_until_node(&self, node: &RedisServer, ready: impl Fn(&RedisServer) -> bool) {
-        let deadline = Instant::now() + Duration::from_secs(60);
+        let deadline = Instant::now() + Duration::from_mins(1);
         while !ready(node) {
             assert!(Instant::now() < deadline, "the cluster did not form");
             sleep(Duration::from_millis(20));

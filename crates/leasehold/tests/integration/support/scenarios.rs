@@ -34,7 +34,7 @@ pub async fn acquire_short(client: &Client, name: &str) -> Guard {
 
 async fn acquire_with_ttl(client: &Client, name: &str, ttl: Duration) -> Guard {
     let lock = client.mutex(name).unwrap().ttl(ttl);
-    let granted = lock.acquire_timeout(Duration::from_secs(60)).await.unwrap();
+    let granted = lock.acquire_timeout(Duration::from_mins(1)).await.unwrap();
     granted.unwrap_or_else(|| panic!("{name} was not granted within a minute"))
 }
 
@@ -56,7 +56,7 @@ pub async fn assert_no_locks(url: &str) {
 pub async fn until(message: &str, mut condition: impl AsyncFnMut() -> bool) {
     let start = Instant::now();
     while !condition().await {
-        assert!(start.elapsed() < Duration::from_secs(60), "{message}");
+        assert!(start.elapsed() < Duration::from_mins(1), "{message}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -293,7 +293,7 @@ pub async fn fill_disk(url: &str, fill: impl Fn(), free: impl Fn()) {
     let guard = client
         .mutex("a")
         .unwrap()
-        .ttl(Duration::from_secs(60))
+        .ttl(Duration::from_mins(1))
         .acquire()
         .await
         .unwrap();
@@ -353,7 +353,7 @@ pub async fn stall_commit(
     resume: impl AsyncFnOnce(),
 ) {
     let client = Client::connect(proxy_url).await.unwrap();
-    let lock = client.mutex("a").unwrap().ttl(Duration::from_secs(60));
+    let lock = client.mutex("a").unwrap().ttl(Duration::from_mins(1));
     let waiting = tokio::spawn(async move { lock.acquire().await });
     until("the commit does not stall", async || stalls()).await;
 

@@ -4,7 +4,7 @@ use leasehold::fence::Fence;
 use leasehold::{ErrorKind, Guard, Lock, LockSet};
 use std::time::{Duration, Instant};
 
-const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
+const RESUME_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Returns what the ticket would contain.
 pub async fn detach(guard: Guard) -> Fence {

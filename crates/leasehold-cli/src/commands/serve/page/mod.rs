@@ -72,7 +72,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const DEFAULT_ROWS: usize = 200;
 
 /// How long the findings of `leasehold doctor` are cached.
-const FINDINGS_TTL: Duration = Duration::from_secs(600);
+const FINDINGS_TTL: Duration = Duration::from_mins(10);
 
 const MAX_PERSON_CHARS: usize = 100;
 

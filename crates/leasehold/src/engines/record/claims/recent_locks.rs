@@ -46,7 +46,7 @@ mod tests {
         let busy = ResourceName::new("busy").unwrap();
         let mut locks = RecentLocks::default();
         let mut now = Instant::from_nanos(0);
-        locks.insert(&busy, now, Duration::from_secs(3600));
+        locks.insert(&busy, now, Duration::from_hours(1));
 
         for number in 0..MAX_LEN * 3 {
             let name = ResourceName::new(&format!("order:{number}")).unwrap();

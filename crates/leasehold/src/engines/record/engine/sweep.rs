@@ -30,7 +30,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(15);
 
 /// How long the empty record of a free lock is kept. While it exists, a SQL database can make sure
 /// that the next claim's version, and so its token, is larger than that of the last write.
-pub(super) const FREE_RECORD_TTL: Duration = Duration::from_secs(600);
+pub(super) const FREE_RECORD_TTL: Duration = Duration::from_mins(10);
 
 /// A longer pass is overdue. Ascending names may appear faster than a pausing sweep advances, so
 /// that it would never reach the end, and never return to the records that it found too young.

@@ -12,16 +12,17 @@ use async_trait::async_trait;
 use leasehold_core::{
     ClaimId, ClaimOptions, ClaimReply, LeaseTerms, ReleaseMode, ReqNo, ResourceName,
 };
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 /// With so long a heartbeat interval, no store counts as slow.
 const TERMS: LeaseTerms = LeaseTerms {
-    ttl: Duration::from_secs(36_000),
+    ttl: Duration::from_hours(10),
     lock_delay: Duration::ZERO,
-    entry_ttl: Duration::from_secs(10_800),
-    heartbeat_interval: Duration::from_secs(3600),
+    entry_ttl: Duration::from_hours(3),
+    heartbeat_interval: Duration::from_hours(1),
 };
 
 /// One record, with a clock that stands still. Its notifications are lost.
@@ -151,12 +152,12 @@ async fn refill_wakes_the_oldest_waiters_that_are_still_outside() {
     client.claim(0, 1).await;
     other.claim(0, 1).await;
     for serial in 1..=4 {
-        assert!(matches!(client.claim(serial, 1).await, ClaimReply::Busy(_)));
+        assert_matches!(client.claim(serial, 1).await, ClaimReply::Busy(_));
     }
 
     // The first of them joins by a swap once there is room.
     other.release(0).await;
-    assert!(matches!(client.claim(1, 2).await, ClaimReply::Queued(_)));
+    assert_matches!(client.claim(1, 2).await, ClaimReply::Queued(_));
     client.release(0).await;
 
     assert_eq!(client.woken, [2, 3].map(|serial| ClaimId::new(1, serial)));

@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn clock_that_steps_back_does_not_prolong_the_pause() {
-        let an_hour_earlier = TIME_ZERO.before(Duration::from_secs(3600));
+        let an_hour_earlier = TIME_ZERO.before(Duration::from_hours(1));
 
         assert_eq!(new_row().pause_left(an_hour_earlier), Duration::ZERO);
     }

@@ -403,6 +403,7 @@ mod tests {
         ReleaseMode, RenewReply, ReqNo,
     };
     use proptest::prelude::*;
+    use std::assert_matches;
 
     const CLIENTS: usize = 4;
     /// This client drops the stamps when it writes.
@@ -536,8 +537,9 @@ mod tests {
                 let reply = self.apply(client, delay, |record, now, tokens| {
                     record.renew(now, &renewal, tokens)
                 });
-                assert!(
-                    matches!(reply, RenewReply::Renewed(_)),
+                assert_matches!(
+                    reply,
+                    RenewReply::Renewed(_),
                     "a holder lost its lock before its lease expired"
                 );
                 true

@@ -21,7 +21,7 @@ const MAX_STAMP_ERROR: Duration = Duration::from_secs(2);
 const MAX_READING_AGE: Duration = Duration::from_secs(5);
 
 /// How long a proxy's clock offset is remembered.
-const MAX_OFFSET_AGE: Duration = Duration::from_secs(600);
+const MAX_OFFSET_AGE: Duration = Duration::from_mins(10);
 
 /// One client's view of the store's clock.
 #[derive(Debug, Default)]
@@ -98,7 +98,7 @@ impl StoreClock {
             // A read-only user must not fill the store's log with rejected writes, so the next
             // attempt is postponed by a minute.
             Some(Err(error)) if error.kind() == ErrorKind::Permission => {
-                *last_attempt = Some(now + Duration::from_secs(60));
+                *last_attempt = Some(now + Duration::from_mins(1));
                 return;
             }
             _ => return,

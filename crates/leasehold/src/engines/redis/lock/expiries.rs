@@ -21,7 +21,7 @@ use std::time::Duration;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest interval between checks of a detached hold, which any process may renew or release.
-const MAX_RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_RECHECK_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The entries of this client's registry that no open claim removes.
 #[derive(Debug, Default)]

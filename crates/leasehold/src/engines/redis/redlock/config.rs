@@ -7,7 +7,7 @@ use crate::url::{CredentialSource, Url};
 use leasehold_core::HoldPolicy;
 use std::time::Duration;
 
-const DEFAULT_MAX_TTL: Duration = Duration::from_secs(300);
+const DEFAULT_MAX_TTL: Duration = Duration::from_mins(5);
 
 pub(crate) struct Config {
     pub(crate) targets: Vec<Target>,

@@ -324,8 +324,9 @@ impl ActiveQuorum<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
-    const MAX_TTL: Duration = Duration::from_secs(60);
+    const MAX_TTL: Duration = Duration::from_mins(1);
     const ADDRS: [&str; 3] = ["a", "b", "c"];
 
     struct Servers([Option<Status>; 3]);
@@ -409,7 +410,7 @@ mod tests {
             let Action::Write(Membership { state, .. }) = action else {
                 panic!("{action:?}");
             };
-            assert!(matches!(state, MemberState::Quarantined(_)), "{state:?}");
+            assert_matches!(state, MemberState::Quarantined(_));
         }
     }
 
@@ -517,13 +518,10 @@ mod tests {
                 .iter_mut()
                 .skip(others)
                 .for_each(|server| *server = None);
-            assert!(matches!(servers.settle()[0], Action::Wait(_)));
+            assert_matches!(servers.settle()[0], Action::Wait(_));
 
             servers.0[0].as_mut().unwrap().time_us = u64::MAX / 2;
-            assert!(
-                matches!(servers.settle()[0], Action::Wait(_)),
-                "with {others} others"
-            );
+            assert_matches!(servers.settle()[0], Action::Wait(_), "with {others} others");
         }
     }
 
@@ -575,10 +573,10 @@ mod tests {
     fn duplicate_server_prevents_quorum_creation() {
         let mut servers = Servers::new();
         servers.0[2] = servers.0[0].clone();
-        assert!(matches!(
+        assert_matches!(
             &servers.plan()[..],
             [Action::Unknown, Action::Unknown, Action::Reject(_)]
-        ));
+        );
     }
 
     #[test]

@@ -655,6 +655,7 @@ fn is_reply(kind: &PushKind) -> bool {
 mod tests {
     use super::super::request_queue::MAX_UNSENT_BYTES;
     use super::*;
+    use std::assert_matches;
     use std::sync::mpsc;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
@@ -701,10 +702,10 @@ mod tests {
             tokio::task::yield_now().await;
         }
         assert_eq!(first.await.unwrap(), [Value::BulkString(b"1".to_vec())]);
-        assert!(matches!(
+        assert_matches!(
             second.await.unwrap()[..],
             [Value::Int(2), Value::ServerError(_)]
-        ));
+        );
     }
 
     #[tokio::test]
@@ -741,7 +742,7 @@ mod tests {
     #[tokio::test]
     async fn stall_is_distinguished_from_slow_reply() {
         let (connection, mut server) = pair();
-        let soon = connection.0.watch.runtime.now() + Duration::from_secs(3600);
+        let soon = connection.0.watch.runtime.now() + Duration::from_hours(1);
         let later = soon + Duration::from_secs(1);
 
         let replies = [
@@ -810,7 +811,7 @@ mod tests {
         let reply = connection.request(&get("a"), Instant::FAR);
         let text = b">3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\nm\r\n>3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n";
         server.write_all(text).await.unwrap();
-        assert!(matches!(reply.await.unwrap()[..], [Value::Push { .. }]));
+        assert_matches!(reply.await.unwrap()[..], [Value::Push { .. }]);
         assert_eq!(messages.try_iter().count(), 1);
     }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// No renewal is due during a test, so only the recovery can restore a lock.
-const LONG_TTL: Duration = Duration::from_secs(600);
+const LONG_TTL: Duration = Duration::from_mins(10);
 
 async fn connect(url: &str) -> Client {
     Client::connect(url).await.unwrap()

@@ -204,7 +204,7 @@ async fn known_token_without_key_is_lost_but_blocks_rivals() {
 async fn renewed_hold_is_lost_if_the_snapshot_knows_a_later_holder() {
     let mut server = RedisServer::start();
     let proxy = Proxy::for_port(server.port());
-    let lock = job(&connect(&proxy.plain_url()).await).ttl(Duration::from_secs(60));
+    let lock = job(&connect(&proxy.plain_url()).await).ttl(Duration::from_mins(1));
     let guard = acquire(lock).await;
     let renewals = || count(&call_counts(&server), "pttl");
     let before = renewals();
@@ -229,7 +229,7 @@ async fn renewals_on_an_old_primary_do_not_displace_a_later_holder() {
     let new = RedisServer::start();
     let proxy = Proxy::for_port(old.port());
     let client = connect(&proxy.plain_url()).await;
-    let guard = acquire(job(&client).ttl(Duration::from_secs(60))).await;
+    let guard = acquire(job(&client).ttl(Duration::from_mins(1))).await;
     let reservation = acquire(job(&connect(&new.plain_url()).await)).await;
     let reservation = reservation.detach().await.unwrap().claim.to_string();
 
