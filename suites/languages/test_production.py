@@ -4,6 +4,7 @@ import itertools
 import json
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -44,9 +45,9 @@ class Service:
     process: subprocess.Popen[bytes]
     port: int
 
-    def pay(self, order: int) -> int | None:
+    def pay(self, order: int, account: int = 7) -> int | None:
         """Return the status of the response, if there is one."""
-        url = f"http://127.0.0.1:{self.port}/accounts/7/orders/{order}?cents=1"
+        url = f"http://127.0.0.1:{self.port}/accounts/{account}/orders/{order}?cents=1"
         with suppress(httpx.TransportError):
             return httpx.post(url, timeout=LIMIT, trust_env=False).status_code
         return None
@@ -93,6 +94,14 @@ def instruction(dockerfile: str, name: str) -> list[str]:
     return list(json.loads(words))
 
 
+def create_user(owner_url: str) -> str:
+    """Create the service's user, with only the privilege that the page grants. Return its URL."""
+    with psycopg.connect(owner_url) as owner:
+        owner.execute("CREATE USER shop")
+        owner.execute(blocks("sql")[0])
+    return replace(owner_url, "postgres@", "shop@")
+
+
 def python_command(folder: Path, port: int, metrics_port: int) -> list[str]:
     code = replace(blocks("python")[0], "ttl=30", f"ttl={TTL}")
     (folder / "shop.py").write_text(replace(code, "9465", f"{metrics_port}, '127.0.0.1'"))
@@ -106,7 +115,7 @@ def spring_command(folder: Path, port: int, database_url: str) -> list[str]:
     (folder / "Shop.java").write_text(code)
     address = database_url.partition("@")[2]
     properties = replace(blocks("properties")[0], "HOST/DATABASE", address)
-    (folder / "application.properties").write_text(replace(properties, "USER", "postgres"))
+    (folder / "application.properties").write_text(properties)
 
     libraries = (build_client("java") / "spring-tests/boot-4/target/classpath").read_text()
     used = [path for path in libraries.split(":") if not UNUSED_LIBRARIES.search(Path(path).name)]
@@ -151,9 +160,9 @@ def deployment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployment]
     redis_port, metrics_port, python_port, spring_port = (free_port() for _ in range(4))
 
     with ExitStack() as stack:
-        database_url = stack.enter_context(postgres_server())
+        database_url = create_user(stack.enter_context(postgres_server()))
         database = stack.enter_context(psycopg.connect(database_url, autocommit=True))
-        database.execute(replace(blocks("sql")[0], "'30s'", f"'{TTL}s'"))
+        database.execute(replace(blocks("sql")[1], "'30s'", f"'{TTL}s'"))
 
         redis_process = stack.enter_context(ExitStack())
         url, _ = redis_process.enter_context(redis_server(folder, port=redis_port))
@@ -209,6 +218,14 @@ def test_the_page_has_at_most_1200_words() -> None:
     assert len(PAGE.split()) <= 1200
 
 
+def test_the_commands_for_python_are_those_of_its_image() -> None:
+    install, start = (line.removeprefix("$ ") for line in blocks("console")[0].splitlines())
+    dockerfile = blocks("dockerfile")[0]
+
+    assert replace(install, "pip install", "RUN pip install ./*.whl") in dockerfile.splitlines()
+    assert shlex.split(start) == instruction(dockerfile, "CMD")
+
+
 def test_a_restart_of_redis_loses_no_update(deployment: Deployment, tmp_path: Path) -> None:
     with traffic(deployment):
         deployment.redis_process.close()
@@ -256,6 +273,16 @@ def test_a_stale_holder_gets_a_503(deployment: Deployment, name: str) -> None:
     assert status == 503
     assert deployment.count("SELECT count(*) FROM payment") == before
     pay_until_done(deployment.services[name], before)
+
+
+@pytest.mark.parametrize("name", ["python", "spring"])
+def test_an_unknown_account_gets_a_404(deployment: Deployment, name: str) -> None:
+    before = deployment.count("SELECT count(*) FROM payment")
+
+    status = deployment.services[name].pay(before, account=8)
+
+    assert status == 404
+    assert deployment.count("SELECT count(*) FROM payment") == before
 
 
 def test_the_metric_of_the_alert_is_exported(deployment: Deployment) -> None:
