@@ -198,6 +198,19 @@ def test_a_dropped_exit_function_releases_nothing(locks: Locks, name: str) -> No
         held.check()
 
 
+def test_an_exit_that_was_pushed_belongs_to_no_later_entry(locks: Locks, name: str) -> None:
+    lock = locks.lock(name)
+    with ExitStack() as stack:
+        lock.__enter__()._hold.connection.close()
+        stack.push(lock)
+        successor = lock.__enter__()
+
+        with pytest.raises(Lost):
+            stack.close()
+
+    successor.check()
+
+
 def by_hand(lock: leasehold_lock.Lock) -> tuple[Held, Callable[[], object]]:
     return lock.__enter__(), lambda: lock.__exit__(None, None, None)
 
@@ -259,10 +272,20 @@ async def wrapped(lock: leasehold_lock.Lock) -> AsyncIterator[AsyncHeld]:
         yield held
 
 
+async def awaited_late(entering: Any) -> None:
+    task = asyncio.create_task(entering)
+    done = asyncio.Event()
+    task.add_done_callback(lambda _: done.set())
+
+    await done.wait()
+    await task
+
+
 HELPERS: dict[str, Callable[[Any], Awaitable[object]]] = {
     "wait_for": lambda entering: asyncio.wait_for(entering, LIMIT),
     "gather": asyncio.gather,
     "task": asyncio.create_task,
+    "late": awaited_late,
 }
 
 

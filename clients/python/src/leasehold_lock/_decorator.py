@@ -9,16 +9,14 @@ import functools
 import inspect
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
 from contextlib import AsyncContextDecorator, ContextDecorator, closing
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
+from ._base_lock import BaseLock
 from ._errors import Busy
 from ._flows import names
 from ._held import Held, release
 from ._hold import Hold, holds_of_loop, start_task
 from ._protocol import log
-
-if TYPE_CHECKING:
-    from ._lock import BaseLock
 
 _GENERATOR = (
     "a generator or a @contextmanager goes on after its call, and would run without the lock: "
@@ -30,14 +28,17 @@ _BLOCKS_LOOP = (
 )
 
 
-def decorate(lock: BaseLock, work: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a function that calls `work` under the lock, or skips it if it gets no lock."""
+def decorate(work: Callable[..., Any], lock: BaseLock, *, attempt: BaseLock) -> Callable[..., Any]:
+    """Return a function that calls `work` under the lock, or skips it if it gets no lock.
+
+    `attempt` is the same lock without waiting, for calls that must not block an event loop.
+    """
     if _is_generator_function(work):
         raise TypeError(_GENERATOR)
 
     if inspect.iscoroutinefunction(work):
         return functools.wraps(work)(_lock_async_function(lock, work))
-    return functools.wraps(work)(_lock_plain_function(lock, work))
+    return functools.wraps(work)(_lock_plain_function(_PlainFunction(lock, attempt, work)))
 
 
 def _lock_async_function(lock: BaseLock, work: Callable[..., Any]) -> Callable[..., Any]:
@@ -52,9 +53,7 @@ def _lock_async_function(lock: BaseLock, work: Callable[..., Any]) -> Callable[.
     return locked_task
 
 
-def _lock_plain_function(lock: BaseLock, work: Callable[..., Any]) -> Callable[..., Any]:
-    function = _PlainFunction(lock, work)
-
+def _lock_plain_function(function: _PlainFunction) -> Callable[..., Any]:
     # Unlike a bound method, a function can become a method of the user's class.
     def locked(*args: Any, **kwargs: Any) -> Any:
         return function.call(args, kwargs)
@@ -65,8 +64,9 @@ def _lock_plain_function(lock: BaseLock, work: Callable[..., Any]) -> Callable[.
 class _PlainFunction:
     """A function without `async def`, and what its calls have returned so far."""
 
-    def __init__(self, lock: BaseLock, work: Callable[..., Any]) -> None:
+    def __init__(self, lock: BaseLock, attempt: BaseLock, work: Callable[..., Any]) -> None:
         self._lock = lock
+        self._attempt = attempt
         self._work = work
         self._locked_task = _lock_async_function(lock, work)
         self._wraps_async = inspect.iscoroutinefunction(inspect.unwrap(work))
@@ -81,7 +81,7 @@ class _PlainFunction:
             return self._locked_task(*args, **kwargs)
 
         can_block = not loop or self._can_block(loop)
-        with self._lock if can_block else self._lock._without_waiting() as held:
+        with self._lock if can_block else self._attempt as held:
             if held:
                 return self._protect(held, self._work(*args, **kwargs))
 

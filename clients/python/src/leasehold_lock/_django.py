@@ -27,10 +27,6 @@ The lock's holder may keep it until its commit, and wait for a row or a lock of 
 Neither the database nor the store sees that cycle, so both would otherwise wait forever.
 """
 
-TIMEOUT_REASON = (
-    "this transaction has written or locked a row, so it may be in a deadlock: retry it, take the "
-    "locks outside of atomic(), or set a longer timeout"
-)
 _OTHER_KIND = (
     "this transaction keeps {!r} until its commit, as another kind of lock or in another set: "
     "take the locks outside of atomic()"

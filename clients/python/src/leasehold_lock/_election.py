@@ -6,9 +6,10 @@ from typing import cast
 from . import _flows as flows
 from ._claims import ClaimInfo, LockInfo
 from ._errors import LockError
-from ._lock import Lock, Scope
+from ._lock import Lock
 from ._options import Defaults, Terms
 from ._protocol import Message, log
+from ._scope import Scope
 from ._tasks import run_async
 from ._threads import run
 from ._waits import ReportedAcquisition

@@ -3,17 +3,14 @@
 import re
 from collections.abc import Generator
 from itertools import batched
-from typing import TypeVar
 
 from ._drivers import Database
 from ._errors import LockError
 from ._fence import Fence
 
-T = TypeVar("T")
-
 _SQLITE_MAX_ARGUMENTS = 100
 
-Steps = Generator[str, object, T]
+type Steps[T] = Generator[str, object, T]
 """Yields each statement to execute. If that fails, the error is thrown into the generator."""
 
 Handled = BaseException | None

@@ -103,8 +103,7 @@ class Resumption(Acquisition):
                 self._shorten_wait()
 
         response = call.response
-        # `busy` decides, since the agent may send an error beside it.
-        if "error" in response and not response.get("busy"):
+        if "error" in response:
             error = protocol.error_of(response)
             if isinstance(error, Lost):
                 error.reason = "store"

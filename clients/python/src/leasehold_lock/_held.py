@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import Any, ParamSpec, TypeVar, overload
+from typing import Any, overload
 
 from . import _handover as handover
 from . import _protocol as protocol
@@ -27,10 +27,6 @@ from ._options import Duration, OnLost, seconds
 from ._section import Section
 from ._tasks import response_future, run_async
 from ._threads import Flow, run
-
-Callback = TypeVar("Callback", bound=OnLost)
-P = ParamSpec("P")
-R = TypeVar("R")
 
 _CANNOT_FENCE = "a reader of {!r}, or a holder of only some of its permits, cannot fence"
 _FENCES_ONE_OF_SEVERAL = (
@@ -68,7 +64,7 @@ class BaseHeld:
         """The token of each lock, if several are held at once."""
         if "tokens" in grant:
             self.tokens = {each: int(token) for each, token in grant["tokens"].items()}
-        self.claim: str = grant.get("claim", "")
+        self.claim: str = grant["claim"]
         """The id of this grant, as `leasehold inspect` shows it."""
 
     @property
@@ -186,7 +182,7 @@ class Held(BaseHeld):
         """
         run(self._check(min_left))
 
-    def on_lost(self, callback: Callback) -> Callback:
+    def on_lost[Callback: OnLost](self, callback: Callback) -> Callback:
         """Call back once, in a thread of its own, if the lock is lost or has been."""
         # The first callback makes the client watch the hold's deadline. Until then, only a check
         # updates the deadline, so it may have passed although the agent has renewed the lock. The
@@ -256,7 +252,7 @@ class AsyncHeld(BaseHeld):
     async def _check_async(self, min_left: Duration) -> None:
         await self._run(self._check(min_left))
 
-    def on_lost(self, callback: Callback) -> Callback:
+    def on_lost[Callback: OnLost](self, callback: Callback) -> Callback:
         """Call back once, in the event loop, if the lock is lost or has been. It may be async."""
         self._hold.on_lost(callback)
         return callback
@@ -280,7 +276,9 @@ class AsyncHeld(BaseHeld):
         """
         return await self._run(self._detach(ttl))
 
-    async def to_thread(self, work: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    async def to_thread[**P, R](
+        self, work: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R:
         """Do what `asyncio.to_thread` does, and keep the lock until the thread has finished.
 
         A cancellation or a timeout does not stop a thread. If the task leaves its block or releases
@@ -299,7 +297,7 @@ class AsyncHeld(BaseHeld):
 
         return await asyncio.to_thread(work_under_lock)
 
-    def shield(self, work: Awaitable[R], /) -> asyncio.Future[R]:
+    def shield[R](self, work: Awaitable[R], /) -> asyncio.Future[R]:
         """Do what `asyncio.shield` does, and keep the lock until `work` has ended.
 
         Neither a cancellation of the caller nor a loss of the lock cancels `work`. If the caller
@@ -326,7 +324,7 @@ class AsyncHeld(BaseHeld):
             self._exempt_task_from_cancellation()
             raise self._hold.error()
 
-    async def _run(self, flow: Flow[R]) -> R:
+    async def _run[R](self, flow: Flow[R]) -> R:
         try:
             return await run_async(flow)
         except Lost:

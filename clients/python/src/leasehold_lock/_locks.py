@@ -12,12 +12,13 @@ from ._claims import LockInfo
 from ._credentials import CredentialProvider
 from ._election import Election
 from ._errors import InvalidRequest
-from ._lock import DetachedLock, Lock, Scope
+from ._lock import DetachedLock, Lock
 from ._members import unique_members, valid_count
 from ._options import Defaults, Duration, Terms, fields
 from ._os import system
 from ._pool import Pool, own_agent
 from ._protocol import Message
+from ._scope import Scope
 from ._threads import run
 
 _ENDLESS_WAIT_MS = 10**15

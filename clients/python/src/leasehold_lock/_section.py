@@ -7,24 +7,26 @@ as `ExitStack` does. So each lookup makes a section, and returns a function that
 `PairedExit` handles that lookup, and `Section.entering` finds its section again by the caller's
 frame. A weak reference to the exit function also shows when a `with` statement drops it without
 having run it: see `_on_dropped`. The cited rules are those of `suites/conformance/rules.md`.
+
+The order of the lookups cannot replace the frames. `ExitStack.push` looks `__exit__` up after the
+entry, and the next entry would take that lookup for its own.
 """
 
 import asyncio
 import contextlib
 import dis
-import gc
 import sys
 import threading
 import weakref
-from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
-from itertools import count, pairwise, takewhile
-from types import AsyncGeneratorType, CodeType, CoroutineType, FrameType, FunctionType, MethodType
-from typing import Any, cast
+from itertools import count, takewhile
+from types import CodeType, FrameType
+from typing import Any
 
 from ._bytecode import GENERATOR_FLAGS, enclosing_block
+from ._exit_stacks import find_caller
 from ._hold import Hold, shielded
 from ._protocol import Message, log
 
@@ -273,13 +275,22 @@ class Section:
         task = self._task() if self._task else None
         if task is None or task.done():
             # A helper task has entered the lock, as with `gather` or `create_task`.
-            task = _task_that_exits(self._guard and self._guard())
+            task = self._task_that_exits()
             self._cancelled_before = task.cancelling() if task else 0
 
         # A task in `informed` has already got `Lost`, and may be cleaning up.
         if task and id(task) not in self.hold.informed and shielded.get(task) is not self.hold:
             self._cancelled = weakref.ref(task)
             task.cancel()
+
+    def _task_that_exits(self) -> Task | None:
+        if (function := self.exit_function()) is None:
+            return None
+        return find_caller(function, {task: task.get_coro() for task in asyncio.all_tasks()})
+
+    def exit_function(self) -> object:
+        """Return what the lookup of `__exit__` has returned, until that is called or dropped."""
+        return self._guard() if self._guard else None
 
     def uncancel(self) -> bool:
         """Withdraw the cancellation by a loss. Return whether there was one, and no other."""
@@ -315,56 +326,3 @@ class PairedExit:
 
     def _unbound(self, section: Section, instance: object, *details: object) -> Any:
         return self._method(instance, section, *details)
-
-
-def _task_that_exits(function: object) -> Task | None:
-    """Return the task that will call an exit function, which an `AsyncExitStack` has stored.
-
-    asyncio does not record which task started another, so this searches the suspended coroutines:
-    for an `async with` on the stack, or else for the only task with the stack in a variable.
-    """
-    if function is None:
-        return None
-
-    candidates = []
-    for task in asyncio.all_tasks():
-        for previous, value in pairwise(_values(task)):
-            # An `async with` keeps its exit function unbound, followed by the context manager.
-            is_block = type(previous) is FunctionType and previous.__name__ == "__aexit__"
-            if is_block and _is_carrier(value) and _leads_to(value, function):
-                return task
-            if isinstance(value, contextlib.AsyncExitStack) and _leads_to(value, function):
-                candidates.append(task)
-    return candidates[0] if len(set(candidates)) == 1 else None
-
-
-def _values(task: Task) -> Iterator[object]:
-    """Yield the variables and the pending exit functions of all coroutines of a task."""
-    coroutine: object = task.get_coro()
-    while isinstance(coroutine, CoroutineType):
-        yield from gc.get_referents(coroutine)
-        coroutine = coroutine.cr_await
-
-
-def _leads_to(start: object, goal: object) -> bool:
-    """Return whether a short path through `contextlib`'s objects leads from one to the other."""
-    level = [start]
-    # A breadth-first search, of limited depth and width.
-    for _ in range(10):
-        level = gc.get_referents(*level)
-        if any(each is goal for each in level):
-            return True
-        level = [each for each in level if _is_carrier(each)][:1000]
-    return False
-
-
-def _is_carrier(value: object) -> bool:
-    """Return whether `contextlib` may keep an exit function in such an object."""
-    kind = type(value)
-    if kind is dict:  # the attributes of an exit stack or of a generator's context manager
-        return "_exit_callbacks" in cast(Any, value) or "gen" in cast(Any, value)
-    is_of_contextlib = any(base.__name__ in _CONTEXT_MANAGERS for base in kind.__mro__)
-    return is_of_contextlib or kind in (MethodType, AsyncGeneratorType, deque, tuple)
-
-
-_CONTEXT_MANAGERS = ("AsyncExitStack", "_AsyncGeneratorContextManager")
