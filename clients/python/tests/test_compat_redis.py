@@ -22,10 +22,11 @@ from redis.backoff import NoBackoff
 from redis.exceptions import LockError, LockNotOwnedError
 from redis.retry import Retry
 
+import leasehold_lock
 from conformance.ports import free_port
 from conftest import LIMIT, SHORT_TTL, Start, eventually, has_exited
 from drop_in import STYLES, Application
-from leasehold_lock.compat import _scripts, _waiter
+from leasehold_lock.compat import _grants, _scripts, _waiter
 from leasehold_lock.compat.redis import Lock, url_of
 
 Client = redis.Redis
@@ -44,12 +45,59 @@ def test_a_lock_works_where_no_thread_can_be_started(start: Start, name: str) ->
         from leasehold_lock.compat.redis import Lock
         def refuse(*_): raise RuntimeError("can't create new thread at interpreter shutdown")
         _thread.start_new_thread = refuse
+        leasehold_lock._pool.MAX_PRIVATE_CONNECTIONS = 0
         with Lock(redis.Redis.from_url(os.environ["LEASEHOLD_URL"]), {name!r}) as lock:
             say(lock.owned())
         say(lock.locked())
     """)
     child.says("True")
     child.says("False")
+
+
+def test_a_caller_needs_no_background_thread(start: Start, name: str) -> None:
+    child = start(f"""
+        import redis
+        from leasehold_lock.compat.redis import Lock
+        client = redis.Redis.from_url(os.environ["LEASEHOLD_URL"])
+        for timeout in [10, 600, None] * 10:
+            with Lock(client, {name!r}, timeout=timeout) as lock: assert lock.fence
+        say(len(os.listdir("/proc/self/task")))
+    """)
+    child.says("1")
+
+
+INTERRUPTED_READS = """
+import itertools, redis
+from leasehold_lock._connection import Connection
+from leasehold_lock.compat.redis import Lock
+
+def interrupt_read(point):
+    '''Raise where Python runs signal handlers, while the caller waits for the agent.'''
+    points, depth = itertools.count(), 0
+    def profile(frame, event, _):
+        nonlocal depth
+        if frame.f_code is Connection.wait.__code__:
+            depth += {"call": 1, "return": -1}.get(event, 0)
+        if depth and event in ("call", "c_return") and next(points) == point:
+            raise KeyboardInterrupt
+    sys.setprofile(profile)
+
+client = redis.Redis.from_url(os.environ["LEASEHOLD_URL"])
+for point in itertools.count():
+    with Lock(client, NAME, timeout=600, blocking_timeout=30) as lock: assert lock.owned()
+    try:
+        interrupt_read(point)
+        with Lock(client, NAME, timeout=600): pass
+        break
+    except KeyboardInterrupt: pass
+    finally: sys.setprofile(None)
+say("done" if point > 20 else point)
+"""
+
+
+def test_an_interrupted_read_leaks_no_lock(start: Start, name: str) -> None:
+    child = start(f"NAME = {name!r}" + INTERRUPTED_READS)
+    child.says("done", 4 * LIMIT)
 
 
 def test_old_and_new_locks_exclude_each_other(client: Client, name: str) -> None:
@@ -185,6 +233,50 @@ def test_a_brief_hold_whose_key_was_taken_over_is_not_owned(
 
     assert client.get(name) == b"other"
     assert not lock.acquire(blocking=False)
+
+
+def test_a_loss_between_two_calls_is_noticed(client: Client, name: str) -> None:
+    lock: Any = Lock(client, name, timeout=0.5)
+    assert lock.acquire()
+    grant = lock.local.token.grant
+
+    eventually(
+        lambda: not client.exists(name) and _grants.find_latest(grant.store.url, grant.key) is None
+    )
+
+    assert grant.value not in _grants._grants
+    with pytest.raises(LockNotOwnedError):
+        lock.release()
+
+
+def test_listeners_see_the_expiry_of_a_forgotten_lock(client: Client, name: str) -> None:
+    reasons = []
+
+    class Recorder(leasehold_lock.LockListener):
+        def on_ended(self, attempt: leasehold_lock.Attempt) -> None:
+            reasons.append(attempt.reason)
+
+    leasehold_lock.add_listener(recorder := Recorder())
+    try:
+        assert Lock(client, name, timeout=0.5).acquire()
+    finally:
+        leasehold_lock.remove_listener(recorder)
+
+    eventually(lambda: reasons == ["max_hold"])
+
+
+def test_a_lock_follows_a_change_of_the_pools_settings(client: Client, name: str) -> None:
+    with Lock(client, name):
+        pass
+
+    client.connection_pool.connection_kwargs["db"] = 1
+    client.connection_pool.disconnect()
+    client.connection_pool.reset()
+
+    lock = Lock(client, name)
+    with lock:
+        assert lock.fence
+        assert client.exists(name)
 
 
 def test_a_name_may_be_bytes_or_a_number(client: Client, name: str) -> None:

@@ -73,3 +73,21 @@ def test_a_loss_is_reported_after_a_lock_in_the_thread_pool_of_gevent(
         time.sleep(60)
     """)
     child.says("revoked")
+
+
+def test_a_gevent_timeout_ends_one_wait_of_the_compat_lock(start: Start, name: str) -> None:
+    child = start(f"""
+        from gevent import monkey; monkey.patch_all()
+        import gevent, redis
+        from leasehold_lock.compat.redis import Lock
+        client = redis.Redis.from_url(os.environ["LEASEHOLD_URL"])
+        def take(seconds):
+            with gevent.Timeout(seconds, False), Lock(client, {name!r}, timeout=600) as lock:
+                return lock.owned()
+        with Lock(client, {name!r}, timeout=600):
+            waiters = [gevent.spawn(take, seconds) for seconds in [0.2, None] * 12]
+            say(*{{each.get() for each in waiters[::2]}})
+        say(*{{each.get() for each in waiters[1::2]}}, take(None))
+    """)
+    child.says("None")
+    child.says("True True")

@@ -292,10 +292,10 @@ class Hold(Lease):
             self.release()
             self.settle(True, 0.0)
 
+        # Closing the connection alone would leave a lock with `keep_on_exit` taken.
+        connection.cancel(self.id, keep_detached=self.is_resuming and self.state is not LOST)
         if self.state is LOST and self._is_check_pending and connection.is_private:
             connection.close()  # its agent may be frozen
-        else:
-            connection.cancel(self.id, keep_detached=self.is_resuming and self.state is not LOST)
         self.forget()
 
     def end_detach(self) -> None:

@@ -39,13 +39,17 @@ def require_eligible(client: Any, name: object) -> None:
     if is_fake(client):
         raise Ineligible
 
-    methods = [getattr(client, method, None) for method in _LOCK_METHODS]
-    # With `autospec`, a patched method is a function that has its mock as an attribute.
-    if is_mock(client) or any(is_mock(getattr(each, "mock", each)) for each in methods):
-        raise Ineligible("the client is a mock")
+    kinds: set[type] = {type(client)}
+    if not has_stock_methods(client):
+        methods = [getattr(client, method, None) for method in _LOCK_METHODS]
+        # With `autospec`, a patched method is a function that has its mock as an attribute.
+        if is_mock(client) or any(is_mock(getattr(each, "mock", each)) for each in methods):
+            raise Ineligible("the client is a mock")
 
-    # A wrapper returns the methods of the client that it wraps.
-    for kind in {type(getattr(method, "__self__", client)) for method in methods}:
+        # A wrapper returns the methods of the client that it wraps.
+        kinds = {type(getattr(method, "__self__", client)) for method in methods}
+
+    for kind in kinds:
         if inherits(kind, "Pipeline") or inherits(kind, "ClusterPipeline"):
             raise Ineligible("the client is a pipeline")
 

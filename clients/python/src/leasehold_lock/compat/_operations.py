@@ -1,13 +1,14 @@
 """The methods of redis-py's lock, with its arguments and errors, for threads and for tasks."""
 
 import math
-import sys
+import os
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
 from typing import Any, Literal
 
+import redis
 from redis.exceptions import LockNotOwnedError
 
 from .._options import seconds
@@ -18,6 +19,9 @@ from ._eligibility import Ineligible, require_eligible
 from ._grants import Grant, Token
 from ._transports import Transport
 from ._waiter import Waiter
+
+_LIBRARY_FOLDERS = tuple(os.path.dirname(file) + os.sep for file in (__file__, redis.__file__))
+"""A warning names the first caller outside of these."""
 
 
 class Operations:
@@ -186,10 +190,5 @@ def _wait_seconds(timeout: Any) -> float:
 
 def _warn(what: str) -> None:
     """Warn at the line of the application that called us, directly or through redis-py."""
-    packages = (f"{__package__}.", "redis.")
-    level = 2
-    frame = sys._getframe(1)
-    while frame.f_back and frame.f_globals.get("__name__", "").startswith(packages):
-        level = level + 1
-        frame = frame.f_back
-    warnings.warn(f"leasehold_lock.compat.redis.Lock {what}", RuntimeWarning, stacklevel=level)
+    message = f"leasehold_lock.compat.redis.Lock {what}"
+    warnings.warn(message, RuntimeWarning, skip_file_prefixes=_LIBRARY_FOLDERS)

@@ -13,6 +13,7 @@ from typing import Any
 from .._connection import Call, Connection
 from .._held import release, release_async
 from .._hold import Hold
+from .._listeners import listeners
 from .._pool import Pool
 from .._tasks import run_async
 from .._threads import Flow, run
@@ -68,8 +69,9 @@ class BlockingTransport(Transport):
     """The transport for threads and greenlets."""
 
     def connect(self, pool: Pool) -> Connection:
-        # One connection for all: many programs never release their locks, and let them expire.
-        return pool.shared()
+        # The agent renews and expires a lock by itself, so only listeners need to learn of a loss
+        # between two calls. For them, a background thread reads the connection.
+        return pool.shared() if listeners else pool.for_thread()
 
     async def run[T](self, flow: Flow[T]) -> T:
         return run(flow)
