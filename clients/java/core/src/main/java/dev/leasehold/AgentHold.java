@@ -12,7 +12,6 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.Queue;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
 
@@ -37,7 +36,7 @@ final class AgentHold implements Hold {
   private final Connection connection;
   private final long id;
   private final LockOptions options;
-  private final ReentrantLock lock = new ReentrantLock();
+  private final Object lock = new Object();
   private final Lease lease = new Lease();
   private final HoldContext context = new HoldContext();
   private final Releaser releaser;
@@ -86,22 +85,22 @@ final class AgentHold implements Hold {
 
   /** Applies the grant for a request that was sent at {@code sent}. */
   void onGrant(Message response, long sent) {
-    locked(() -> {
+    synchronized (lock) {
       if (lease.isWaiting()) {
         grant = new Grant(response);
         long now = Clock.now();
         minHoldEnd = now + options.minHoldNanos();
         lease.grant(sent, response.validity(), options.maxHoldNanos(), now);
       }
-    });
+    }
   }
 
   /** Begins to watch the deadline. Until then, a stale grant may wait for its check. */
   void startSupervision() {
-    locked(() -> {
+    synchronized (lock) {
       lease.startSupervision();
       connection.watchdog().wakeBy(lease.nextCheckOrDeadline());
-    });
+    }
   }
 
   void unregister() {
@@ -110,12 +109,12 @@ final class AgentHold implements Hold {
 
   /** Cancels the wait, or releases a grant that has not reached the user. */
   void cancel() {
-    locked(() -> {
+    synchronized (lock) {
       lease.release();
       unregister();
       dropMinHold();
       connection.release(id, response -> {});
-    });
+    }
   }
 
   /**
@@ -140,11 +139,11 @@ final class AgentHold implements Hold {
   }
 
   void cancelIfWaiting() {
-    locked(() -> {
+    synchronized (lock) {
       if (lease.isWaiting()) {
         cancel();
       }
-    });
+    }
   }
 
   boolean isWaiting() {
@@ -181,18 +180,17 @@ final class AgentHold implements Hold {
 
   /** Interrupts the acquiring thread, unless it has left the critical section. */
   void interruptHolder() {
-    locked(() -> {
+    synchronized (lock) {
       Thread holder = context.thread();
       if (holder != null && !lease.isReleased()) {
         holder.interrupt();
       }
-    });
+    }
   }
 
   /** Sends a check or expires the hold if that is due. Returns when to call this again. */
   long supervise(long now) {
-    lock.lock();
-    try {
+    synchronized (lock) {
       if (lease.isLost() && !lease.isReleased()) {
         // The user may never release a lost hold, so its deadline frees the lock.
         if (now < lease.deadline()) {
@@ -213,8 +211,6 @@ final class AgentHold implements Hold {
         sendCheck(response -> {});
       }
       return lease.nextSweep();
-    } finally {
-      lock.unlock();
     }
   }
 
@@ -258,7 +254,7 @@ final class AgentHold implements Hold {
 
   /** Makes a loss final, and notifies the user. */
   void lose(LossReason reason, String why) {
-    locked(() -> {
+    synchronized (lock) {
       if (loss == null) {
         loss = new Loss(reason, why, Instant.now().truncatedTo(ChronoUnit.MILLIS));
       }
@@ -272,7 +268,7 @@ final class AgentHold implements Hold {
       // The work may go on until its last confirmed deadline, so the lock is not freed yet. At
       // that deadline, supervise() frees it.
       connection.watchdog().wakeBy(lease.deadline());
-    });
+    }
   }
 
   /** Lets the agent free the lock of a lost hold. Later calls do nothing. */
@@ -324,16 +320,18 @@ final class AgentHold implements Hold {
 
   /** Sends a request whose response confirms the deadline. */
   private void refresh(String request, Consumer<Message> then) {
-    locked(() -> {
+    synchronized (lock) {
       int generation = lease.startCheck();
       long sent = Clock.now();
       connection.send(
           request,
           response -> {
-            locked(() -> onRefreshed(sent, generation, response));
+            synchronized (lock) {
+              onRefreshed(sent, generation, response);
+            }
             then.accept(response);
           });
-    });
+    }
   }
 
   private void onRefreshed(long sent, int generation, Message response) {
@@ -379,13 +377,10 @@ final class AgentHold implements Hold {
   boolean confirm() {
     while (left() == 0 && lease.isHeld()) {
       CompletableFuture<Boolean> outcome;
-      lock.lock();
-      try {
+      synchronized (lock) {
         connection.loseIfEnded(this);
         supervise(Clock.now());
         outcome = afterGrace;
-      } finally {
-        lock.unlock();
       }
 
       // Wait outside the lock, which the reader needs to apply the response.
@@ -423,11 +418,11 @@ final class AgentHold implements Hold {
   /** Like {@link #extend(long)}, but neither checks the hold nor waits for the agent. */
   CompletableFuture<Message> sendMaxHold(long maxHold) {
     CompletableFuture<Message> done = new CompletableFuture<>();
-    locked(() -> {
+    synchronized (lock) {
       lease.setMaxHold(maxHold, Clock.now());
       connection.watchdog().wakeBy(lease.deadline());
       refresh(Protocol.setMaxHold(id, maxHold), done::complete);
-    });
+    }
     return done;
   }
 
@@ -519,12 +514,12 @@ final class AgentHold implements Hold {
 
   /** Like {@link #onLost}, but a busy callback executor cannot delay it. */
   void addInternalLossCallback(Consumer<? super LockLostException> callback) {
-    locked(() -> {
+    synchronized (lock) {
       callbacks.add(callback);
       if (lease.isLost()) {
         notifyCallbacks();
       }
-    });
+    }
   }
 
   @Override
@@ -583,15 +578,6 @@ final class AgentHold implements Hold {
   String freeRequest(String deadInstance) {
     long cooldown = Math.max(minHoldEnd - Clock.now(), 0);
     return Protocol.free(deadInstance, grant.claims(name), cooldown, grant.worker());
-  }
-
-  void locked(Runnable section) {
-    lock.lock();
-    try {
-      section.run();
-    } finally {
-      lock.unlock();
-    }
   }
 
   /** The handles of all levels of a re-entrant lock are equal. */

@@ -6,7 +6,6 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Executor;
-import java.util.concurrent.locks.ReentrantLock;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -45,7 +44,7 @@ final class Client {
   volatile long maxTtl = Clock.NEVER;
 
   /** Guards {@code probe} and the opening of a connection, so that none opens after the close. */
-  private final ReentrantLock lock = new ReentrantLock();
+  private final Object lock = new Object();
 
   private volatile @Nullable Connection connection;
   private volatile boolean isClosed;
@@ -66,8 +65,7 @@ final class Client {
       return current;
     }
 
-    lock.lock();
-    try {
+    synchronized (lock) {
       if (isClosed) {
         throw closedException();
       }
@@ -79,8 +77,6 @@ final class Client {
         connection = current;
       }
       return current;
-    } finally {
-      lock.unlock();
     }
   }
 
@@ -143,14 +139,11 @@ final class Client {
 
   /** Checks whether the store responds. Concurrent callers share one request. */
   CompletableFuture<Message> probe() {
-    lock.lock();
-    try {
+    synchronized (lock) {
       if (probe == null || probe.isDone()) {
         probe = send(Protocol.inspect(PROBE_NAME));
       }
       return probe;
-    } finally {
-      lock.unlock();
     }
   }
 
@@ -253,12 +246,9 @@ final class Client {
   }
 
   private @Nullable Connection rejectRequests() {
-    lock.lock();
-    try {
+    synchronized (lock) {
       isClosed = true;
       return connection;
-    } finally {
-      lock.unlock();
     }
   }
 }

@@ -12,7 +12,6 @@ import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicLong;
-import java.util.concurrent.locks.ReentrantLock;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -47,7 +46,7 @@ final class MemoryAgent {
    */
   private final Map<Long, MemoryTransport> clients = new ConcurrentHashMap<>();
 
-  private final ReentrantLock writing = new ReentrantLock();
+  private final Object writing = new Object();
 
   /** The number of connections that have not ended. */
   private int users;
@@ -128,13 +127,12 @@ final class MemoryAgent {
 
   void write(String line) {
     byte[] bytes = (line + "\n").getBytes(UTF_8);
-    writing.lock();
-    try {
-      process.write(bytes, bytes.length);
-    } catch (IOException e) {
-      process.close(); // the reader reports the end
-    } finally {
-      writing.unlock();
+    synchronized (writing) {
+      try {
+        process.write(bytes, bytes.length);
+      } catch (IOException e) {
+        process.close(); // the reader reports the end
+      }
     }
   }
 

@@ -8,7 +8,6 @@ import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicInteger;
-import java.util.concurrent.locks.ReentrantLock;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -56,7 +55,7 @@ final class MemoryTransport implements Transport {
   private volatile @Nullable String label;
 
   /** Guards {@code isClosed}, so that no request reaches the agent after the cleanup has begun. */
-  private final ReentrantLock lock = new ReentrantLock();
+  private final Object lock = new Object();
 
   private boolean isClosed;
 
@@ -89,13 +88,10 @@ final class MemoryTransport implements Transport {
 
   @Override
   public void write(byte[] bytes, int length) {
-    lock.lock();
-    try {
+    synchronized (lock) {
       if (!isClosed) {
         new String(bytes, 0, length, UTF_8).lines().forEach(this::forward);
       }
-    } finally {
-      lock.unlock();
     }
   }
 
@@ -166,16 +162,13 @@ final class MemoryTransport implements Transport {
 
   @Override
   public void close() {
-    lock.lock();
-    try {
+    synchronized (lock) {
       boolean wasClosed = isClosed;
       isClosed = true;
       // The last client needs no cleanup: the agent then frees all locks and exits.
       if (!wasClosed && !agent.leave(this)) {
         cleanUp();
       }
-    } finally {
-      lock.unlock();
     }
   }
 

@@ -16,7 +16,9 @@ final class Outbox {
   /** Every pipe holds this much, so a write within the limit cannot block. */
   private static final int MAX_UNREAD_BYTES = 4096;
 
+  /** This lock is explicit, since {@link #flush} releases it inside its caller's section. */
   private final ReentrantLock lock = new ReentrantLock();
+
   private final Condition hasWork = lock.newCondition();
   private @Nullable Transport transport;
 

@@ -5,7 +5,6 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.locks.ReentrantLock;
 
 /**
  * The semaphore permits that a client holds, which all its {@code LeaseSemaphore} objects share.
@@ -31,36 +30,25 @@ final class Permits {
   /** The numbers of permits from {@code trySetPermits} and {@code addPermits}, by name. */
   final Map<String, Integer> capacities = new ConcurrentHashMap<>();
 
-  private final ReentrantLock lock = new ReentrantLock();
   private final Map<String, List<Grant>> grants = new HashMap<>();
 
-  void add(AgentHold hold, int permits) {
-    lock.lock();
-    try {
-      grants.computeIfAbsent(hold.name(), name -> new ArrayList<>()).add(new Grant(hold, permits));
-    } finally {
-      lock.unlock();
-    }
+  synchronized void add(AgentHold hold, int permits) {
+    grants.computeIfAbsent(hold.name(), name -> new ArrayList<>()).add(new Grant(hold, permits));
   }
 
   /** Counts permits as released, and returns the requests that update the store. */
-  List<Runnable> takeBack(String name, int permits) {
-    lock.lock();
-    try {
-      List<Grant> held = grants.getOrDefault(name, List.of());
-      long total = held.stream().mapToLong(grant -> grant.open).sum();
-      if (total < permits) {
-        throw new IllegalStateException(
-            "cannot release %d permits of \"%s\": this client holds %d"
-                .formatted(permits, name, total));
-      }
-      if (total == permits) {
-        grants.remove(name);
-      }
-      return takeBack(held, permits);
-    } finally {
-      lock.unlock();
+  synchronized List<Runnable> takeBack(String name, int permits) {
+    List<Grant> held = grants.getOrDefault(name, List.of());
+    long total = held.stream().mapToLong(grant -> grant.open).sum();
+    if (total < permits) {
+      throw new IllegalStateException(
+          "cannot release %d permits of \"%s\": this client holds %d"
+              .formatted(permits, name, total));
     }
+    if (total == permits) {
+      grants.remove(name);
+    }
+    return takeBack(held, permits);
   }
 
   private static List<Runnable> takeBack(List<Grant> held, int permits) {

@@ -2,7 +2,6 @@ package dev.leasehold;
 
 import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.locks.ReentrantLock;
 
 /**
  * Releases or detaches one {@link AgentHold}, and decides from the agent's response whether the
@@ -28,16 +27,11 @@ final class Releaser {
   private final Client client;
   private final Connection connection;
   private final long id;
-  private final ReentrantLock lock;
+  private final Object lock;
   private final Lease lease;
 
   Releaser(
-      AgentHold hold,
-      Client client,
-      Connection connection,
-      long id,
-      ReentrantLock lock,
-      Lease lease) {
+      AgentHold hold, Client client, Connection connection, long id, Object lock, Lease lease) {
     this.hold = hold;
     this.client = client;
     this.connection = connection;
@@ -69,8 +63,7 @@ final class Releaser {
   }
 
   private CompletableFuture<Outcome> sendRelease() {
-    lock.lock();
-    try {
+    synchronized (lock) {
       if (lease.isReleased()) {
         return CompletableFuture.completedFuture(Outcome.REPEATED);
       }
@@ -91,8 +84,6 @@ final class Releaser {
       String request = hold.context().finishesJob() ? Protocol.finishJob(id) : Protocol.release(id);
       connection.send(request, response -> outcome.complete(onReleaseResponse(response, wasHeld)));
       return outcome;
-    } finally {
-      lock.unlock();
     }
   }
 
@@ -116,8 +107,7 @@ final class Releaser {
       response.list("warnings", String.class).forEach(connection.background::warn);
     }
 
-    lock.lock();
-    try {
+    synchronized (lock) {
       hold.unregister();
       // The validity is the time that the hold had left at its release, and 0 if it was lost. After
       // an error, the last known deadline says whether the lock covered the work.
@@ -135,8 +125,6 @@ final class Releaser {
       }
       hold.loseAtRelease();
       return Outcome.LOST;
-    } finally {
-      lock.unlock();
     }
   }
 
@@ -151,7 +139,9 @@ final class Releaser {
 
     CompletableFuture<Message> pending = new CompletableFuture<>();
     try {
-      hold.locked(() -> sendDetach(ttl.toNanos(), pending));
+      synchronized (lock) {
+        sendDetach(ttl.toNanos(), pending);
+      }
     } catch (Error e) {
       connection.abort(e);
       throw e;
@@ -191,7 +181,7 @@ final class Releaser {
     hold.context().reportEndResponse(response);
     boolean isLost = "lost".equals(response.text("error"));
 
-    hold.locked(() -> {
+    synchronized (lock) {
       hold.unregister();
       if (isLost) {
         hold.lose(LossReason.STORE, "the store no longer had it when it was detached");
@@ -199,7 +189,7 @@ final class Releaser {
       } else {
         hold.clearLoss();
       }
-    });
+    }
     return isLost ? Outcome.LOST : Outcome.RELEASED;
   }
 
