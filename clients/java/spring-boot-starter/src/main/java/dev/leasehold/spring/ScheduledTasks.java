@@ -16,7 +16,7 @@ import reactor.util.context.Context;
  */
 final class ScheduledTasks {
   /** The owner of the tasks that this thread schedules. */
-  private static final ThreadLocal<@Nullable ScheduledTasks> CURRENT = new ThreadLocal<>();
+  private static final ScopedValue<@Nullable ScheduledTasks> CURRENT = ScopedValue.newInstance();
 
   static {
     Schedulers.onScheduleHook(ScheduledTasks.class.getName(), ScheduledTasks::decorate);
@@ -51,7 +51,7 @@ final class ScheduledTasks {
   }
 
   private static Runnable decorate(Runnable task) {
-    ScheduledTasks owner = CURRENT.get();
+    ScheduledTasks owner = CURRENT.isBound() ? CURRENT.get() : null;
     return owner == null ? task : () -> owner.count(() -> owner.own(task));
   }
 
@@ -75,14 +75,7 @@ final class ScheduledTasks {
   }
 
   private static void runAs(@Nullable ScheduledTasks owner, Runnable step) {
-    ScheduledTasks earlier = CURRENT.get();
-
-    CURRENT.set(owner);
-    try {
-      step.run();
-    } finally {
-      CURRENT.set(earlier);
-    }
+    ScopedValue.where(CURRENT, owner).run(step);
   }
 
   private final class Boundary implements CoreSubscriber<Object> {

@@ -72,7 +72,7 @@ final class HibernateListeners {
 
     PostLoadEventListener wrapper =
         event -> {
-          if (!StoredCopies.isReading() || !StoredCopies.owns(event.getSession())) {
+          if (!StoredCopies.owns(event.getSession())) {
             Internals.attempt(
                 () -> SessionHistory.of(event.getSession()).noteLoad(event.getEntity()));
             listeners.forEach(listener -> listener.onPostLoad(event));

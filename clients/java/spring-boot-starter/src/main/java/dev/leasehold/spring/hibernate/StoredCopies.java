@@ -20,7 +20,7 @@ final class StoredCopies implements AutoCloseable {
   private static final int CHUNK_SIZE = 500;
 
   /** The second session, while this thread loads into it. */
-  private static final ThreadLocal<Object> READING = new ThreadLocal<>();
+  private static final ScopedValue<Object> READING = ScopedValue.newInstance();
 
   final SessionImplementor session;
 
@@ -39,11 +39,11 @@ final class StoredCopies implements AutoCloseable {
   }
 
   static boolean isReading() {
-    return READING.get() != null;
+    return READING.isBound();
   }
 
   static boolean owns(Object session) {
-    return session.equals(READING.get());
+    return isReading() && session.equals(READING.get());
   }
 
   /** Returns a copy for each ID, in order, or null if there is no such row. */
@@ -80,13 +80,7 @@ final class StoredCopies implements AutoCloseable {
 
   private void inChunks(int count, Runnable load) {
     session.setFetchBatchSize(Math.min(count, CHUNK_SIZE));
-
-    READING.set(session);
-    try {
-      load.run();
-    } finally {
-      READING.remove();
-    }
+    ScopedValue.where(READING, session).run(load);
   }
 
   @Override
