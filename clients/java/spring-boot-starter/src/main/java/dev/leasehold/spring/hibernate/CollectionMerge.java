@@ -190,7 +190,7 @@ final class CollectionMerge {
   }
 
   private boolean hasRestriction() {
-    return ManagedEntity.mayHaveCondition(role)
+    return role.hasWhereRestrictions()
         || (elementType instanceof EntityType member
             && ManagedEntity.isRestricted(
                 member.getAssociatedEntityPersister(refresh.session.getFactory())));

@@ -5,20 +5,13 @@ import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Supplier;
 import java.util.regex.Pattern;
 import org.hibernate.Version;
-import org.hibernate.engine.spi.EntityEntry;
 import org.jspecify.annotations.Nullable;
-import org.springframework.util.ClassUtils;
 
 /**
  * Runs the code that uses Hibernate's internals, which any version may change. Once they have
  * proved to differ, each locked call with loaded entities fails, and all other work continues.
  */
 final class Internals {
-  /** The annotation is part of the API since Hibernate 6.6. */
-  private static final boolean REMEMBERS_LOADED_PROPERTIES =
-      ClassUtils.isPresent(
-          "org.hibernate.annotations.ConcreteProxy", Version.class.getClassLoader());
-
   private static final Pattern HIBERNATE_CLASS = Pattern.compile("org[./]hibernate[./]");
 
   private static volatile @Nullable LinkageError mismatch;
@@ -63,12 +56,5 @@ final class Internals {
 
     attempt(() -> result.set(step.get()));
     return Optional.ofNullable(result.get());
-  }
-
-  /** Since Hibernate 6.6, a fetch join skips a property that it remembers having loaded. */
-  static void forgetLoadedProperties(EntityEntry entry) {
-    if (REMEMBERS_LOADED_PROPERTIES) {
-      entry.setMaybeLazySet(null);
-    }
   }
 }

@@ -10,6 +10,7 @@ import java.util.function.BooleanSupplier;
 import java.util.stream.Collectors;
 import java.util.stream.IntStream;
 import org.hibernate.StaleStateException;
+import org.hibernate.annotations.SoftDelete;
 import org.hibernate.bytecode.enhance.spi.LazyPropertyInitializer;
 import org.hibernate.collection.spi.PersistentCollection;
 import org.hibernate.engine.spi.CollectionEntry;
@@ -17,7 +18,6 @@ import org.hibernate.engine.spi.CollectionKey;
 import org.hibernate.engine.spi.EntityEntry;
 import org.hibernate.engine.spi.PersistenceContext;
 import org.hibernate.engine.spi.SessionImplementor;
-import org.hibernate.metamodel.mapping.Restrictable;
 import org.hibernate.persister.entity.EntityPersister;
 import org.hibernate.property.access.internal.PropertyAccessStrategyBackRefImpl;
 import org.hibernate.type.CollectionType;
@@ -25,7 +25,6 @@ import org.hibernate.type.CompositeType;
 import org.hibernate.type.Type;
 import org.jspecify.annotations.Nullable;
 import org.springframework.core.annotation.MergedAnnotations;
-import org.springframework.util.ClassUtils;
 
 /** An entity of the application's session, during one {@link SessionRefresh}. */
 final class ManagedEntity {
@@ -103,17 +102,10 @@ final class ManagedEntity {
 
   /** Returns whether the mapping hides some of the table's rows, as for a soft delete. */
   static boolean isRestricted(EntityPersister persister) {
-    // Hibernate 6.3 does not have this annotation.
-    return mayHaveCondition(persister)
+    return persister.hasWhereRestrictions()
         || MergedAnnotations.from(
                 persister.getMappedClass(), MergedAnnotations.SearchStrategy.SUPERCLASS)
-            .isPresent("org.hibernate.annotations.SoftDelete");
-  }
-
-  /** Hibernate 6.3 cannot tell whether a mapping has an SQL condition. */
-  static boolean mayHaveCondition(Restrictable mapping) {
-    return !ClassUtils.hasMethod(Restrictable.class, "hasWhereRestrictions")
-        || mapping.hasWhereRestrictions();
+            .isPresent(SoftDelete.class);
   }
 
   static Set<String> tablesOf(EntityPersister persister) {
@@ -198,7 +190,9 @@ final class ManagedEntity {
 
   /** Gives the entity a collection that is not loaded yet, as a new session would. */
   PersistentCollection<?> replaceCollection(int property, PersistentCollection<?> old) {
-    Internals.forgetLoadedProperties(entry);
+    // A fetch join skips a property that Hibernate remembers having loaded.
+    entry.setMaybeLazySet(null);
+
     CollectionEntry known = context.getCollectionEntry(old);
     discard(old);
 
