@@ -78,13 +78,6 @@ final class LockedTransaction implements TransactionSynchronization {
     CURRENT.set(transaction);
   }
 
-  /** Notes that a rollback to a savepoint may have undone fences. Repeating one is harmless. */
-  static void forgetFences() {
-    for (LockedTransaction each = CURRENT.get(); each != null; each = each.outer) {
-      each.fenced.clear();
-    }
-  }
-
   /** Returns whether this thread's transaction may choose its database at its first statement. */
   static boolean choosesDatabaseLater() {
     LockedTransaction transaction = CURRENT.get();
@@ -343,9 +336,15 @@ final class LockedTransaction implements TransactionSynchronization {
     isSuspended = false;
   }
 
+  /**
+   * The rollback may undo fences, and repeating one is harmless. With two transaction managers, the
+   * savepoint can belong to an outer transaction, which Spring does not notify.
+   */
   @Override
   public void savepointRollback(Object savepoint) {
-    forgetFences();
+    for (LockedTransaction each = CURRENT.get(); each != null; each = each.outer) {
+      each.fenced.clear();
+    }
   }
 
   /**

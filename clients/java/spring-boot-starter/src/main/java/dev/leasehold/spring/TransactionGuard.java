@@ -78,14 +78,6 @@ final class TransactionGuard implements BeanPostProcessor {
     public void beforeCommit(TransactionExecution transaction) {
       LockedTransaction.noteCommit(transaction);
     }
-
-    /** Before Spring 6.2, a synchronization is not notified of savepoints. */
-    @Override
-    public void afterRollback(TransactionExecution transaction, @Nullable Throwable failure) {
-      if (transaction.isNested()) {
-        LockedTransaction.forgetFences();
-      }
-    }
   }
 
   /** Returns whether this thread is in a transaction. */
