@@ -1,14 +1,22 @@
 package shop;
 
+import static java.lang.constant.ConstantDescs.INIT_NAME;
+import static java.lang.constant.ConstantDescs.MTD_void;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import dev.leasehold.spring.CurrentLock;
 import dev.leasehold.spring.Locked;
 import jakarta.annotation.PostConstruct;
+import java.lang.classfile.ClassFile;
+import java.lang.classfile.CodeBuilder;
+import java.lang.constant.ClassDesc;
+import java.lang.invoke.MethodHandles;
+import java.lang.reflect.Proxy;
 import java.util.List;
 import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Consumer;
 import java.util.function.Supplier;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -300,6 +308,59 @@ class VerificationTest {
   void selfInjectionPassesTheStrictestCheck() {
     try (App app =
         App.start(CorrectApplicationsTest.ThroughTheProxy.class, "leasehold.verify=fail")) {
+      assertThat(app.warnings()).isEmpty();
+    }
+  }
+
+  @Test
+  void unreadableClassCausesAWarningButNoFailure() throws Exception {
+    try (App app = App.start(defineSchemaWithoutClassFile(), "leasehold.verify=fail")) {
+      assertThat(app.warnings())
+          .singleElement()
+          .asString()
+          .contains("shop.GeneratedSchema is unreadable");
+    }
+  }
+
+  private static Class<?> defineSchemaWithoutClassFile() throws IllegalAccessException {
+    ClassDesc parent = ClassDesc.of(Schema.class.getName());
+    Consumer<CodeBuilder> constructor =
+        code -> code.aload(0).invokespecial(parent, INIT_NAME, MTD_void).return_();
+
+    byte[] bytecode =
+        ClassFile.of()
+            .build(
+                ClassDesc.of("shop.GeneratedSchema"),
+                type ->
+                    type.withSuperclass(parent)
+                        .withMethodBody(INIT_NAME, MTD_void, ClassFile.ACC_PUBLIC, constructor));
+    return MethodHandles.lookup().defineClass(bytecode);
+  }
+
+  interface Migration {
+    @Locked("schema")
+    void migrate();
+  }
+
+  static class LambdaAndProxy {
+    @Bean
+    Migration lambda() {
+      return RUNS::incrementAndGet;
+    }
+
+    @Bean
+    Migration proxy() {
+      return (Migration)
+          Proxy.newProxyInstance(
+              Migration.class.getClassLoader(),
+              new Class<?>[] {Migration.class},
+              (_, method, arguments) -> method.invoke(lambda(), arguments));
+    }
+  }
+
+  @Test
+  void lambdaOrProxyCausesNoWarning() {
+    try (App app = App.start(LambdaAndProxy.class)) {
       assertThat(app.warnings()).isEmpty();
     }
   }

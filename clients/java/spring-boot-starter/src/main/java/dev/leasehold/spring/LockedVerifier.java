@@ -158,7 +158,8 @@ final class LockedVerifier implements BeanFactoryPostProcessor, SmartInitializin
       }
 
       advisor.verifyResult(method);
-      SelfCalls.of(type, method).forEach(caller -> reportSelfCall(method, caller));
+      SelfCalls.of(type, method, advisor.findings())
+          .forEach(caller -> reportSelfCall(method, caller));
     }
 
     return methods;

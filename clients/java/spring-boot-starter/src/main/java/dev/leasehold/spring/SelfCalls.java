@@ -1,22 +1,34 @@
 package dev.leasehold.spring;
 
+import java.io.FileNotFoundException;
 import java.io.IOException;
 import java.io.InputStream;
+import java.lang.classfile.ClassFile;
+import java.lang.classfile.ClassModel;
+import java.lang.classfile.CodeElement;
+import java.lang.classfile.MethodModel;
+import java.lang.classfile.Opcode;
+import java.lang.classfile.instruction.FieldInstruction;
+import java.lang.classfile.instruction.InvokeDynamicInstruction;
+import java.lang.classfile.instruction.InvokeInstruction;
+import java.lang.classfile.instruction.NewObjectInstruction;
+import java.lang.classfile.instruction.NewReferenceArrayInstruction;
+import java.lang.classfile.instruction.TypeCheckInstruction;
+import java.lang.constant.ClassDesc;
+import java.lang.constant.ConstantDesc;
+import java.lang.constant.DirectMethodHandleDesc;
+import java.lang.constant.MethodTypeDesc;
+import java.lang.invoke.MethodType;
+import java.lang.reflect.AccessFlag;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
+import java.lang.reflect.Proxy;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Set;
 import org.jspecify.annotations.Nullable;
-import org.springframework.asm.ClassReader;
-import org.springframework.asm.ClassVisitor;
-import org.springframework.asm.Handle;
-import org.springframework.asm.MethodVisitor;
-import org.springframework.asm.Opcodes;
-import org.springframework.asm.SpringAsmInfo;
-import org.springframework.asm.Type;
 import org.springframework.core.BridgeMethodResolver;
 import org.springframework.util.ClassUtils;
 
@@ -35,7 +47,7 @@ import org.springframework.util.ClassUtils;
  * others get a warning. A generated subclass would lock self-calls, but not in objects from
  * {@code @Bean} methods, and it would run inside the transaction.
  */
-final class SelfCalls extends ClassVisitor {
+final class SelfCalls {
   /**
    * A method that makes such a call.
    *
@@ -62,29 +74,29 @@ final class SelfCalls extends ClassVisitor {
       List.of("java/", "org/springframework/", "reactor/");
 
   private final Class<?> beanClass;
-  private final Class<?> scannedClass;
-  private final String owner;
-  private final Method callee;
-  private final List<Caller> callers = new ArrayList<>();
+  private final Findings findings;
 
   /** The helpers whose callers were searched, which ends the search in a recursion. */
-  private final Set<Method> visited;
+  private final Set<Method> visited = new HashSet<>();
 
-  private SelfCalls(Class<?> beanClass, Class<?> scannedClass, Method callee, Set<Method> visited) {
-    super(SpringAsmInfo.ASM_VERSION);
+  private SelfCalls(Class<?> beanClass, Findings findings) {
     this.beanClass = beanClass;
-    this.scannedClass = scannedClass;
-    this.owner = Type.getInternalName(scannedClass);
-    this.callee = callee;
-    this.visited = visited;
+    this.findings = findings;
   }
 
-  /** Searches the class and its superclasses, except those whose bytecode is not available. */
-  static List<Caller> of(Class<?> beanClass, Method callee) {
-    return search(beanClass, callee, new HashSet<>());
+  /** Searches the class and its superclasses, and warns about each one that it cannot read. */
+  static List<Caller> of(Class<?> beanClass, Method callee, Findings findings) {
+    return isForwarder(beanClass) ? List.of() : new SelfCalls(beanClass, findings).search(callee);
   }
 
-  private static List<Caller> search(Class<?> beanClass, Method callee, Set<Method> visited) {
+  /** A proxy, a lambda and a mock have no class file, but none of them calls itself. */
+  private static boolean isForwarder(Class<?> type) {
+    return Proxy.isProxyClass(type)
+        || ClassUtils.isLambdaClass(type)
+        || type.getName().contains("$MockitoMock$");
+  }
+
+  private List<Caller> search(Method callee) {
     List<Caller> callers = new ArrayList<>();
 
     for (Class<?> type = beanClass;
@@ -95,37 +107,62 @@ final class SelfCalls extends ClassVisitor {
         continue;
       }
 
-      try (InputStream bytecode = type.getResourceAsStream(ClassUtils.getClassFileName(type))) {
-        SelfCalls scanner = new SelfCalls(beanClass, type, callee, visited);
-        new ClassReader(bytecode).accept(scanner, ClassReader.SKIP_DEBUG);
-        callers.addAll(scanner.callers);
-      } catch (IOException | IllegalArgumentException unreadable) {
-        // Generated classes and native images have no class files.
+      try {
+        callers.addAll(searchIn(type, callee));
+      } catch (IOException | IllegalArgumentException e) {
+        // A correct application may have such a class, as in a native image, so this never fails.
+        findings.advise(
+            ("the bytecode of %s is unreadable (%s), so its calls of @Locked methods on `this` go"
+                    + " unreported: add CurrentLock.assertHeld() to those methods")
+                .formatted(type.getName(), e.getMessage()));
       }
     }
 
     return callers;
   }
 
-  @Override
-  public @Nullable MethodVisitor visitMethod(
-      int access,
-      String name,
-      String descriptor,
-      @Nullable String signature,
-      String @Nullable [] exceptions) {
-    // A static method has no `this`, and a bridge method only forwards. A method whose signature
-    // has the class itself may make the call on another instance.
-    boolean isSkipped = (access & (Opcodes.ACC_BRIDGE | Opcodes.ACC_STATIC)) != 0;
-    return isSkipped || mentions(descriptor, scannedClass) ? null : new Body(name, descriptor);
+  private List<Caller> searchIn(Class<?> type, Method callee) throws IOException {
+    List<Caller> callers = new ArrayList<>();
+
+    for (MethodModel method : parse(type).methods()) {
+      // A static method has no `this`, and a bridge method only forwards. A method whose signature
+      // has the class itself may make the call on another instance.
+      if (method.flags().has(AccessFlag.STATIC)
+          || method.flags().has(AccessFlag.BRIDGE)
+          || mentions(method.methodType().stringValue(), type)) {
+        continue;
+      }
+
+      Body body = new Body(type, callee);
+      method.code().ifPresent(code -> code.forEach(body::scan));
+
+      if (body.hasSelfCall()) {
+        boolean lacksLock = body.takesNoLockForCall() && runsUnlocked(type, method);
+        callers.add(new Caller(method.methodName().stringValue(), lacksLock));
+      }
+    }
+
+    return callers;
+  }
+
+  private static ClassModel parse(Class<?> type) throws IOException {
+    try (InputStream file = type.getResourceAsStream(ClassUtils.getClassFileName(type))) {
+      if (file == null) {
+        throw new FileNotFoundException("it has no class file");
+      }
+      return ClassFile.of().parse(file.readAllBytes());
+    }
   }
 
   private static boolean mentions(String descriptor, Class<?> type) {
-    return descriptor.contains(Type.getDescriptor(type));
+    return descriptor.contains(type.descriptorString());
   }
 
   private static boolean hasSignature(Method method, String name, String descriptor) {
-    return method.getName().equals(name) && Type.getMethodDescriptor(method).equals(descriptor);
+    return method.getName().equals(name)
+        && MethodType.methodType(method.getReturnType(), method.getParameterTypes())
+            .descriptorString()
+            .equals(descriptor);
   }
 
   private static boolean isLibrary(String type) {
@@ -134,6 +171,15 @@ final class SelfCalls extends ClassVisitor {
 
   private static boolean isPrivate(Method method) {
     return Modifier.isPrivate(method.getModifiers());
+  }
+
+  private boolean runsUnlocked(Class<?> type, MethodModel caller) {
+    String name = caller.methodName().stringValue();
+    String descriptor = caller.methodType().stringValue();
+
+    return Arrays.stream(type.getDeclaredMethods())
+        .filter(method -> hasSignature(method, name, descriptor))
+        .anyMatch(this::runsUnlocked);
   }
 
   /** Returns whether a client of the bean can reach this method without any lock. */
@@ -147,8 +193,7 @@ final class SelfCalls extends ClassVisitor {
     if (Modifier.isPublic(method.getModifiers()) || isListener(method)) {
       return true;
     }
-    return visited.add(method)
-        && search(beanClass, method, visited).stream().anyMatch(Caller::lacksLock);
+    return visited.add(method) && search(method).stream().anyMatch(Caller::lacksLock);
   }
 
   /** Covers {@code EventListener}, the annotations for Kafka, RabbitMQ and JMS, and a timer's. */
@@ -158,40 +203,52 @@ final class SelfCalls extends ClassVisitor {
         .anyMatch(name -> name.endsWith("Listener") || name.equals("Scheduled"));
   }
 
-  private final class Body extends MethodVisitor {
-    private final String callerName;
-    private final String callerDescriptor;
+  private final class Body {
+    private final Class<?> scannedClass;
+    private final Method callee;
 
-    /** The descriptors of the values that it reads, creates, casts or gets from a call. */
-    private final Set<String> valueTypes = new HashSet<>();
+    /** The types of the values that the method reads, creates, casts or gets from a call. */
+    private final Set<ClassDesc> valueTypes = new HashSet<>();
 
     /** The interface of a function that refers to the callee, until a call receives it. */
-    private @Nullable Type pendingFunction;
+    private @Nullable ClassDesc pendingFunction;
 
     private boolean callsCallee;
     private boolean referencesCallee;
     private boolean passesCalleeToLibrary;
     private boolean mayTakeLock;
 
-    Body(String callerName, String callerDescriptor) {
-      super(SpringAsmInfo.ASM_VERSION);
-      this.callerName = callerName;
-      this.callerDescriptor = callerDescriptor;
+    Body(Class<?> scannedClass, Method callee) {
+      this.scannedClass = scannedClass;
+      this.callee = callee;
     }
 
-    @Override
-    public void visitMethodInsn(
-        int opcode, String type, String name, String descriptor, boolean isInterface) {
-      boolean isCallee = hasSignature(callee, name, descriptor);
-      valueTypes.add(Type.getReturnType(descriptor).getDescriptor());
+    void scan(CodeElement element) {
+      switch (element) {
+        case InvokeInstruction call -> scanCall(call);
+        case InvokeDynamicInstruction function -> scanFunction(function);
+        case FieldInstruction field -> valueTypes.add(field.typeSymbol());
+        case NewObjectInstruction object -> valueTypes.add(object.className().asSymbol());
+        case NewReferenceArrayInstruction array -> valueTypes.add(array.componentType().asSymbol());
+        case TypeCheckInstruction cast -> valueTypes.add(cast.type().asSymbol());
+        default -> {}
+      }
+    }
 
-      if (Arrays.asList(Type.getArgumentTypes(descriptor)).contains(pendingFunction)) {
+    private void scanCall(InvokeInstruction call) {
+      String type = call.owner().asInternalName();
+      String name = call.name().stringValue();
+      MethodTypeDesc signature = call.typeSymbol();
+      boolean isCallee = hasSignature(callee, name, signature.descriptorString());
+      valueTypes.add(signature.returnType());
+
+      if (pendingFunction != null && signature.parameterList().contains(pendingFunction)) {
         passesCalleeToLibrary |= isLibrary(type);
         pendingFunction = null;
       }
 
-      if (type.equals(owner)) {
-        callsCallee |= isCallee && (opcode == Opcodes.INVOKEVIRTUAL || isPrivate(callee));
+      if (call.owner().asSymbol().descriptorString().equals(scannedClass.descriptorString())) {
+        callsCallee |= isCallee && (call.opcode() == Opcode.INVOKEVIRTUAL || isPrivate(callee));
       } else {
         // A call of the same method on another type may go through the bean's own proxy, injected
         // as one of its interfaces, and so take the lock.
@@ -200,47 +257,34 @@ final class SelfCalls extends ClassVisitor {
       }
     }
 
-    @Override
-    public void visitInvokeDynamicInsn(
-        String name, String captures, Handle bootstrap, Object... arguments) {
-      for (Object argument : arguments) {
-        if (argument instanceof Handle target
-            && mentions(captures, scannedClass)
-            && hasSignature(callee, target.getName(), target.getDesc())) {
+    /** The parameters of a lambda's or method reference's factory are the values it captures. */
+    private void scanFunction(InvokeDynamicInstruction function) {
+      MethodTypeDesc factory = function.typeSymbol();
+      if (!mentions(factory.descriptorString(), scannedClass)) {
+        return;
+      }
+
+      for (ConstantDesc argument : function.bootstrapArgs()) {
+        if (argument instanceof DirectMethodHandleDesc target
+            && hasSignature(callee, target.methodName(), target.lookupDescriptor())) {
           referencesCallee = true;
-          pendingFunction = Type.getReturnType(captures);
+          pendingFunction = factory.returnType();
         }
       }
     }
 
-    @Override
-    public void visitFieldInsn(int opcode, String type, String name, String descriptor) {
-      valueTypes.add(descriptor);
-    }
-
-    @Override
-    public void visitTypeInsn(int opcode, String type) {
-      valueTypes.add(Type.getObjectType(type).getDescriptor());
-    }
-
-    @Override
-    public void visitEnd() {
+    boolean hasSelfCall() {
       boolean hasOtherReceiver =
           valueTypes.stream()
-              .anyMatch(
-                  valueType -> mentions(valueType, scannedClass) || mentions(valueType, beanClass));
-      if (hasOtherReceiver || !(callsCallee || referencesCallee)) {
-        return;
-      }
+              .map(ClassDesc::descriptorString)
+              .anyMatch(type -> mentions(type, scannedClass) || mentions(type, beanClass));
 
-      boolean isCertain = (callsCallee || passesCalleeToLibrary) && !mayTakeLock;
-      callers.add(new Caller(callerName, isCertain && isCallerUnlocked()));
+      return (callsCallee || referencesCallee) && !hasOtherReceiver;
     }
 
-    private boolean isCallerUnlocked() {
-      return Arrays.stream(scannedClass.getDeclaredMethods())
-          .filter(method -> hasSignature(method, callerName, callerDescriptor))
-          .anyMatch(SelfCalls.this::runsUnlocked);
+    /** Returns false if the method may take a lock, or hands the call to code that may. */
+    boolean takesNoLockForCall() {
+      return (callsCallee || passesCalleeToLibrary) && !mayTakeLock;
     }
   }
 }
