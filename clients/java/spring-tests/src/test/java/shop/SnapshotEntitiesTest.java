@@ -15,6 +15,7 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
 import javax.sql.DataSource;
+import org.hibernate.Session;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Tag;
@@ -93,6 +94,31 @@ class SnapshotEntitiesTest {
     afterLoad(_ -> entities.persist(new SmallJpaApp.Room()));
 
     assertThat(stock()).isEqualTo(198);
+  }
+
+  @Test
+  void aSecondEntityManagerCanReadOnItsOwnConnection() {
+    afterLoad(_ -> {
+      try (EntityManager other = app.bean(EntityManagerFactory.class).createEntityManager()) {
+        assertThat(other.find(Shelf.class, 1L).stock).isEqualTo(100);
+      }
+      entities.find(Shelf.class, 1L, LockModeType.PESSIMISTIC_WRITE).stock--;
+    });
+
+    assertThat(stock()).isEqualTo(199);
+  }
+
+  @Test
+  void aSecondSessionCannotReadTheOldSnapshot() {
+    Consumer<Shelf> read =
+        _ -> {
+          Session own = entities.unwrap(Session.class);
+          try (Session other = own.sessionWithOptions().connection().openSession()) {
+            other.find(Shelf.class, 1L);
+          }
+        };
+
+    assertThatThrownBy(() -> afterLoad(read)).hasMessageContaining("REPEATABLE READ");
   }
 
   @Test

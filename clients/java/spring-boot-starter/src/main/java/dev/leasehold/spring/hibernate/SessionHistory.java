@@ -115,6 +115,9 @@ final class SessionHistory implements SessionEventListener {
 
   private final List<Consumer<String>> statementCallbacks = new ArrayList<>();
 
+  /** The read that Hibernate is about to prepare on this thread, for this session or another. */
+  private @Nullable String nextRead;
+
   private long writeCount;
   private boolean isInserting;
   private boolean isUpdating;
@@ -176,6 +179,7 @@ final class SessionHistory implements SessionEventListener {
 
   /** Notes a statement that Hibernate is about to run on this thread. */
   static void noteStatement(String sql) {
+    onThisThread().forEach(history -> history.nextRead = null);
     if (StoredCopies.isReading()) {
       return;
     }
@@ -184,11 +188,41 @@ final class SessionHistory implements SessionEventListener {
     for (Object resource : TransactionSynchronizationManager.getResourceMap().values()) {
       if (JpaSession.ofResource(resource) instanceof HibernateSession bound) {
         SessionHistory history = bound.history();
-        history.statementCallbacks.forEach(callback -> callback.accept(sql));
+        history.announce(sql, text);
         history.noteQuery(text);
       }
     }
     noteWrites(text);
+  }
+
+  /**
+   * Hibernate does not say which session runs a statement, and a second one may have a connection
+   * of its own. So a read counts only once this session prepares it. A write counts at once, since
+   * a missed one would free its lock before the commit.
+   */
+  private void announce(String sql, SqlText text) {
+    if (statementCallbacks.isEmpty()) {
+      return;
+    }
+
+    if (text.writes().isEmpty()) {
+      nextRead = sql;
+    } else {
+      runCallbacks(sql);
+    }
+  }
+
+  /** Hibernate also calls this for a session that was derived with this one's connection. */
+  @Override
+  public void jdbcPrepareStatementStart() {
+    if (nextRead instanceof String sql) {
+      nextRead = null;
+      runCallbacks(sql);
+    }
+  }
+
+  private void runCallbacks(String sql) {
+    statementCallbacks.forEach(callback -> callback.accept(sql));
   }
 
   void observeStatements(Consumer<String> callback) {
