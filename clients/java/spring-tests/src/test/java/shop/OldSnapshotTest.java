@@ -123,6 +123,32 @@ class OldSnapshotTest {
     }
   }
 
+  /**
+   * The hold's own token in the row does not show that the snapshot is current. It has replaced the
+   * token of any earlier holder, and its transaction may have written too.
+   */
+  @ParameterizedTest
+  @ValueSource(booleans = {true, false})
+  void aReadBeforeTheHoldsFirstFenceFails(boolean earlierHolderPays) throws Exception {
+    payAsHolder(1, "a");
+
+    try (Connection outer = begin("");
+        Connection inner = begin("")) {
+      payments(outer);
+      if (earlierHolderPays) {
+        payAsHolder(2, "a");
+      }
+      fence(inner, 3, "a");
+      if (!earlierHolderPays) {
+        inner.createStatement().execute("insert into ledger values (1)");
+      }
+      inner.commit();
+
+      assertThatThrownBy(() -> fence(outer, 3, "a")).isInstanceOf(InvalidRequestException.class);
+      assertThat(payments(outer)).as("the snapshot lacks a payment").isEqualTo(1);
+    }
+  }
+
   @ParameterizedTest
   @ValueSource(strings = {"used", "new", "new,used"})
   void aFenceLeavesNoSnapshot(String names) throws Exception {

@@ -30,6 +30,8 @@ import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.transaction.annotation.Isolation;
+import org.springframework.transaction.annotation.Propagation;
 
 /** Random programs meet the {@link Checks}, but for the exceptions in {@link Limit}. */
 @Tag("servers")
@@ -104,7 +106,9 @@ class GeneratedApplicationsTest {
 
     // A check must not pass because it applies to few programs, or excuses most.
     for (String check : CHECKS.keySet()) {
-      assertThat(verdicts.get(check + ": Passed")).as(check).isGreaterThanOrEqualTo(programs / 2);
+      assertThat(verdicts.getOrDefault(check + ": Passed", 0))
+          .as(check)
+          .isGreaterThanOrEqualTo(programs / 2);
     }
   }
 
@@ -188,6 +192,24 @@ class GeneratedApplicationsTest {
         .isInstanceOf(Verdict.Failed.class);
     assertThat(checks(program, StarterLocking::new).noLostUpdate())
         .isInstanceOf(Verdict.Passed.class);
+  }
+
+  @Test
+  void aFenceIsExcusedOnlyIfItsSnapshotLacksAnInnerFence() {
+    Step read = new Step.Work(Operation.READ, Target.SHARED);
+    Step fence = new Step.Fence();
+    Step inner = newTransaction(fence);
+    Program readsBefore = onMariadb(Library.JDBC, locked(read, inner, fence));
+    Program readsAfter = onMariadb(Library.JDBC, locked(inner, read, fence));
+
+    assertThat(checks(readsBefore, StarterLocking::new).noHarm())
+        .isEqualTo(new Verdict.Excused(Limit.READ_BEFORE_AN_INNER_FENCE));
+    assertThat(checks(readsAfter, StarterLocking::new).noHarm()).isEqualTo(new Verdict.Passed());
+  }
+
+  private static Step newTransaction(Step... body) {
+    return new Step.Transaction(
+        Propagation.REQUIRES_NEW, Isolation.READ_COMMITTED, /* commits= */ true, List.of(body));
   }
 
   private static Program onMariadb(Library library, Step... steps) {

@@ -124,7 +124,7 @@ final class Interpreter {
 
   private void fence(Scope scope) {
     if (scope.isLocked() && TransactionSynchronizationManager.isActualTransactionActive()) {
-      observer.noteFence();
+      observer.noteFence(scope.account());
       locking.fence(scope.account());
     }
   }

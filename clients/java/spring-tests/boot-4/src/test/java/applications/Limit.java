@@ -14,6 +14,7 @@ enum Limit {
   CHANGED_DETACHED_ARGUMENT(Effect.REJECTION, "it was given a detached"),
   FILTERED_OR_BULK_UPDATED_SESSION(Effect.OTHER_RESULT),
   SNAPSHOT_AT_THE_FENCE(Effect.OTHER_RESULT),
+  READ_BEFORE_AN_INNER_FENCE(Effect.REJECTION, "retry in a new transaction"),
 
   DETACHED_ARGUMENT_WITHOUT_A_SESSION(Effect.LOST_UPDATE),
   SECOND_TRANSACTION_OF_A_METHOD(Effect.LOST_UPDATE);
@@ -38,8 +39,7 @@ enum Limit {
 
   boolean excusesHarm(Run run, Run control) {
     return switch (effect) {
-      case REJECTION ->
-          run.reason().contains(error) && agreeSoFar(run.results(), control.results());
+      case REJECTION -> run.hasFailedWith(error) && agreeSoFar(run.results(), control.results());
       case OTHER_RESULT -> true;
       case LOST_UPDATE -> false;
     };

@@ -39,6 +39,10 @@ final class Observer {
     boolean hasUsedTable;
     boolean hasSnapshotOfFence;
     final Set<Long> written = new HashSet<>();
+    final Set<Long> fenced = new HashSet<>();
+
+    /** The accounts whose fence an inner transaction has committed after this one's snapshot. */
+    final Set<Long> fencedAfterSnapshot = new HashSet<>();
 
     /** The number of running sections that were locked after it had used a table. */
     int lateSections;
@@ -66,6 +70,12 @@ final class Observer {
     transactions.push(transaction);
     body.run();
     transactions.pop();
+
+    if (commits) {
+      transactions.stream()
+          .filter(outer -> outer.isRepeatableRead && outer.hasUsedTable)
+          .forEach(outer -> outer.fencedAfterSnapshot.addAll(transaction.fenced));
+    }
 
     // To a suspended transaction and its session, this one is another writer.
     if (commits && !transaction.written.isEmpty() && !transactions.isEmpty()) {
@@ -97,8 +107,14 @@ final class Observer {
     transactions.element().hasUsedTable |= !program.server().isMariadb();
   }
 
-  void noteFence() {
-    if (transactions.element().hasUsedTable) {
+  void noteFence(long account) {
+    Transaction current = transactions.element();
+    current.fenced.add(account);
+    noteIf(
+        program.server().isMariadb() && current.fencedAfterSnapshot.contains(account),
+        Limit.READ_BEFORE_AN_INNER_FENCE);
+
+    if (current.hasUsedTable) {
       noteSnapshotOfFence();
     }
     noteStatement(/* readsWithoutRowLock= */ true);
@@ -144,7 +160,7 @@ final class Observer {
             Held byMethod = new Held(account, /* isByHand= */ false);
             boolean isEarlier = joined != null && !joined.locksAtBegin.contains(byMethod);
             noteIf(isEarlier, Limit.FENCE_IN_AN_EARLIER_TRANSACTION);
-            yield () -> afterFence(step, hasEntities, body);
+            yield () -> afterFence(step, account, hasEntities, body);
           }
         };
 
@@ -211,11 +227,11 @@ final class Observer {
   }
 
   /** The comparison of entities with their rows follows the fence's write. */
-  private void afterFence(Step.Lock step, boolean hasEntities, Runnable body) {
+  private void afterFence(Step.Lock step, long account, boolean hasEntities, Runnable body) {
     if (hasEntities || step.argument() != Argument.ONLY_ID) {
       noteSnapshotOfFence();
     }
-    noteFence();
+    noteFence(account);
     body.run();
   }
 

@@ -1,6 +1,8 @@
 package applications;
 
 import java.util.List;
+import java.util.Objects;
+import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 import org.springframework.core.NestedExceptionUtils;
 
@@ -21,6 +23,12 @@ record Run(
 
   String reason() {
     return failure == null ? "" : NestedExceptionUtils.getMostSpecificCause(failure).toString();
+  }
+
+  /** A fence's rejection has the database's error as its cause, so this searches the chain. */
+  boolean hasFailedWith(String message) {
+    return Stream.<Throwable>iterate(failure, Objects::nonNull, Throwable::getCause)
+        .anyMatch(cause -> cause.toString().contains(message));
   }
 
   List<Tables.Row> rowsOf(long account) {
