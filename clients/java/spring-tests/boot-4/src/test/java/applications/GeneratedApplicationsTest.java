@@ -207,6 +207,20 @@ class GeneratedApplicationsTest {
     assertThat(checks(readsAfter, StarterLocking::new).noHarm()).isEqualTo(new Verdict.Passed());
   }
 
+  @Test
+  void anInnerCommitExcusesOnlyASessionThatHasItsAccount() {
+    Step read = new Step.Work(Operation.READ, Target.OWN);
+    Function<Target, Verdict> afterDepositTo =
+        target -> {
+          Step inner = newTransaction(new Step.Work(Operation.DEPOSIT, target));
+          Program program = onMariadb(Library.JPA, newTransaction(read, inner, locked(read)));
+          return checks(program, Skipping::new).noHarm();
+        };
+
+    assertThat(afterDepositTo.apply(Target.OWN)).isInstanceOf(Verdict.Inapplicable.class);
+    assertThat(afterDepositTo.apply(Target.SHARED)).isInstanceOf(Verdict.Failed.class);
+  }
+
   private static Step newTransaction(Step... body) {
     return new Step.Transaction(
         Propagation.REQUIRES_NEW, Isolation.READ_COMMITTED, /* commits= */ true, List.of(body));
@@ -218,6 +232,16 @@ class GeneratedApplicationsTest {
 
   private static Step locked(Step... body) {
     return new Step.Lock(Style.TRANSACTIONAL_METHOD, Argument.ONLY_ID, List.of(body));
+  }
+
+  /** A faulty lock, which never runs its work. */
+  private static final class Skipping extends ControlLocking {
+    Skipping(Application application) {
+      super(application);
+    }
+
+    @Override
+    public void lock(Style style, long account, @Nullable Object entity, Runnable body) {}
   }
 
   /** A faulty lock, which reads a table once, and {@code growth} times more for each account. */

@@ -11,6 +11,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.function.LongConsumer;
 import java.util.function.Supplier;
+import java.util.stream.LongStream;
 import org.jspecify.annotations.Nullable;
 import org.springframework.mock.web.MockHttpServletRequest;
 import org.springframework.orm.jpa.support.OpenEntityManagerInViewInterceptor;
@@ -178,7 +179,8 @@ final class Interpreter {
   private void loop(Step.Loop step) {
     long end = Tables.LOOP_ACCOUNTS + iterations;
     if (step.loadsAllFirst()) {
-      observer.noteWork(Operation.READ, Tables.LOOP_ACCOUNTS, false);
+      LongStream.range(Tables.LOOP_ACCOUNTS, end)
+          .forEach(account -> observer.noteWork(Operation.READ, account, false));
       ledger.loadAll(Tables.LOOP_ACCOUNTS, end);
     }
 

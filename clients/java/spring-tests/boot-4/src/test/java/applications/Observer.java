@@ -5,6 +5,7 @@ import applications.Step.Argument;
 import applications.Step.Operation;
 import applications.Step.Style;
 import java.util.ArrayDeque;
+import java.util.Collections;
 import java.util.Deque;
 import java.util.EnumSet;
 import java.util.HashSet;
@@ -26,14 +27,29 @@ final class Observer {
   private final Deque<Transaction> transactions = new ArrayDeque<>();
   private final Deque<Held> locks = new ArrayDeque<>();
 
+  /** With open-in-view, the outermost transactions share this session. */
+  private final Session requestSession = new Session();
+
   private boolean hasUsedSharedAccount;
   private boolean hasOtherCommitted;
-  private boolean hasInnerCommitted;
   private boolean hasFilteredOrBulkUpdated;
 
   private record Held(long account, boolean isByHand) {}
 
+  /** A JPA session, or the cache of MyBatis. */
+  private static final class Session {
+    final Set<Long> used = new HashSet<>();
+
+    /** The accounts that an inner transaction has committed while this session was suspended. */
+    final Set<Long> committedByInner = new HashSet<>();
+
+    boolean mayLackInnerCommit() {
+      return !Collections.disjoint(used, committedByInner);
+    }
+  }
+
   private static final class Transaction {
+    Session session;
     boolean isRepeatableRead;
     Set<Held> locksAtBegin;
     boolean hasUsedTable;
@@ -62,6 +78,8 @@ final class Observer {
 
   void inNewTransaction(Isolation isolation, boolean commits, Runnable body) {
     Transaction transaction = new Transaction();
+    boolean isInView = transactions.isEmpty() && program.library() == Library.JPA_WITH_OPEN_IN_VIEW;
+    transaction.session = isInView ? requestSession : new Session();
     transaction.locksAtBegin = Set.copyOf(locks);
     transaction.isRepeatableRead =
         isolation == Isolation.REPEATABLE_READ
@@ -79,12 +97,17 @@ final class Observer {
 
     // To a suspended transaction and its session, this one is another writer.
     if (commits && !transaction.written.isEmpty() && !transactions.isEmpty()) {
-      hasInnerCommitted = true;
+      transactions.forEach(outer -> outer.session.committedByInner.addAll(transaction.written));
       noteLaterCommit();
     }
   }
 
+  private Session currentSession() {
+    return transactions.isEmpty() ? requestSession : transactions.element().session;
+  }
+
   void noteWork(Operation operation, long account, boolean isLocked) {
+    currentSession().used.add(account);
     hasUsedSharedAccount |= account == Tables.SHARED_ACCOUNT;
     hasFilteredOrBulkUpdated |=
         operation == Operation.READ_FILTERED || operation == Operation.BULK_UPDATE;
@@ -181,7 +204,8 @@ final class Observer {
         program.library() == Library.MYBATIS
             && transactions.peek() instanceof Transaction current
             && current.hasUsedTable;
-    boolean mayLackCommit = hasInnerCommitted || (hasUsedSharedAccount && hasOtherCommitted);
+    boolean mayLackCommit =
+        currentSession().mayLackInnerCommit() || (hasUsedSharedAccount && hasOtherCommitted);
     hadOutdatedData |= (hasEntities || hasMybatisCache) && mayLackCommit;
 
     if (hasEntities && hasFilteredOrBulkUpdated) {
