@@ -249,6 +249,23 @@ def test_a_loss_between_two_calls_is_noticed(client: Client, name: str) -> None:
         lock.release()
 
 
+def test_a_forgotten_lock_returns_its_connection(
+    client: Client, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    forgotten: Any = Lock(client, name, timeout=0.5)
+    assert forgotten.acquire()
+    hold = forgotten.local.token.grant.hold
+
+    def is_over_after_another_lock() -> bool:
+        monkeypatch.setattr(_grants, "_next_sweep", 0.0)
+        with Lock(client, f"{name}:other"):
+            return bool(hold.is_closed)
+
+    eventually(is_over_after_another_lock)
+
+    assert hold.reason == "max_hold"
+
+
 def test_listeners_see_the_expiry_of_a_forgotten_lock(client: Client, name: str) -> None:
     reasons = []
 
