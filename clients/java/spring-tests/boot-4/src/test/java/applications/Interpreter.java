@@ -115,12 +115,20 @@ final class Interpreter {
                 ? ((JpaLedger) ledger).save(scope.argument())
                 : ledger.perform(operation, account, results.size());
 
+    CountingPool pool = application.bean(CountingPool.class);
+    long earlierStatements = pool.statements;
+    boolean hadUsedTable = observer.hasUsedTable();
+
     observer.noteWork(operation, account, scope.isLocked());
     Object result =
         operation.needsTransaction()
             ? new TransactionTemplate(transactions).execute(_ -> action.get())
             : action.get();
     results.add(operation + " " + account + ": " + result);
+
+    if (!hadUsedTable && pool.statements == earlierStatements) {
+      observer.noteStillUnused();
+    }
   }
 
   private void fence(Scope scope) {

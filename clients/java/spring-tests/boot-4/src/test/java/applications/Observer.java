@@ -125,6 +125,17 @@ final class Observer {
     noteStatement(operation.readsWithoutRowLock());
   }
 
+  boolean hasUsedTable() {
+    return transactions.peek() instanceof Transaction current && current.hasUsedTable;
+  }
+
+  /** Notes that the last work needed no statement, like an empty flush or a cached entity. */
+  void noteStillUnused() {
+    if (transactions.peek() instanceof Transaction current) {
+      current.hasUsedTable = false;
+    }
+  }
+
   /** PostgreSQL cannot be asked whether a transaction that has begun has its snapshot. */
   void noteSavepoint() {
     transactions.element().hasUsedTable |= !program.server().isMariadb();
@@ -200,10 +211,7 @@ final class Observer {
   }
 
   private void noteSession(Step.Lock step, long account, boolean hasEntities) {
-    boolean hasMybatisCache =
-        program.library() == Library.MYBATIS
-            && transactions.peek() instanceof Transaction current
-            && current.hasUsedTable;
+    boolean hasMybatisCache = program.library() == Library.MYBATIS && hasUsedTable();
     boolean mayLackCommit =
         currentSession().mayLackInnerCommit() || (hasUsedSharedAccount && hasOtherCommitted);
     hadOutdatedData |= (hasEntities || hasMybatisCache) && mayLackCommit;
