@@ -45,7 +45,7 @@ def test_a_lock_works_where_no_thread_can_be_started(start: Start, name: str) ->
         from leasehold_lock.compat.redis import Lock
         def refuse(*_): raise RuntimeError("can't create new thread at interpreter shutdown")
         _thread.start_new_thread = refuse
-        leasehold_lock._pool.MAX_PRIVATE_CONNECTIONS = 0
+        leasehold_lock.compat._transports._MAX_PRIVATE_CONNECTIONS = 0
         with Lock(redis.Redis.from_url(os.environ["LEASEHOLD_URL"]), {name!r}) as lock:
             say(lock.owned())
         say(lock.locked())

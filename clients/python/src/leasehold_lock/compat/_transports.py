@@ -22,6 +22,13 @@ from ._clients import encode
 Step = Call | float | Future[None]
 """What a flow waits for: a response, a number of seconds, or a future."""
 
+_MAX_PRIVATE_CONNECTIONS = 4
+"""How many blocking locks of a store read their own replies. Further ones share a connection.
+
+A crowd of threads needs less CPU time on one connection. And many programs never release their
+locks, each of which then keeps its connection until it expires.
+"""
+
 
 class Transport(ABC):
     """Reaches the agent, and one key in Redis."""
@@ -71,7 +78,7 @@ class BlockingTransport(Transport):
     def connect(self, pool: Pool) -> Connection:
         # The agent renews and expires a lock by itself, so only listeners need to learn of a loss
         # between two calls. For them, a background thread reads the connection.
-        return pool.shared() if listeners else pool.for_thread()
+        return pool.shared() if listeners else pool.for_thread(_MAX_PRIVATE_CONNECTIONS)
 
     async def run[T](self, flow: Flow[T]) -> T:
         return run(flow)
