@@ -216,7 +216,7 @@ impl Comment<'_> {
 
         let selects_locks =
             |option: &&UrlOption| !option.is_secret() && !option.is_any(&TEXT_OPTIONS);
-        let is_in_address = url.hosts.contains(self.mark)
+        let is_in_address = url.hosts.iter().any(|host| host.contains(self.mark))
             || url.path.contains(self.mark)
             || url
                 .options()

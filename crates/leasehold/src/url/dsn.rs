@@ -204,7 +204,7 @@ fn from_libpq(text: &str, env: impl Fn(&str) -> Option<String>) -> Result<Url, E
     pairs.retain(|(_, value)| !value.is_empty());
     Ok(Url {
         login: login.unless_empty(),
-        hosts: address,
+        hosts: vec![address],
         path: format!("/{}", database.unwrap_or_default()),
         options: pairs
             .iter()

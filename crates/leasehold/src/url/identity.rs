@@ -62,9 +62,11 @@ impl Url {
         self.scheme_name = name.to_owned();
         self.options.retain(|option| !option.is_empty());
 
-        let is_single = !self.hosts.is_empty() && !self.hosts.contains(',');
-        if is_single && port_of(&self.hosts).is_none() {
-            self.hosts += &format!(":{port}");
+        if let [host] = &mut self.hosts[..]
+            && !host.is_empty()
+            && port_of(host).is_none()
+        {
+            *host += &format!(":{port}");
         }
 
         if self.scheme == Scheme::Redis {

@@ -315,13 +315,12 @@ fn requires_tls(settings: &Settings<'_>) -> Result<bool, Error> {
 }
 
 fn has_only_sockets(settings: &Settings<'_>) -> bool {
-    let hosts = settings
-        .get("host")
-        .unwrap_or(&settings.url.hosts)
-        .to_ascii_lowercase();
-    hosts
-        .split(',')
-        .all(|host| host.starts_with('/') || host.starts_with("%2f"))
+    let is_socket =
+        |host: &str| host.starts_with('/') || host.to_ascii_lowercase().starts_with("%2f");
+    match settings.get("host") {
+        Some(hosts) => hosts.split(',').all(is_socket),
+        None => settings.url.hosts.iter().all(|host| is_socket(host)),
+    }
 }
 
 /// Returns the path of a file in `~/.postgresql`, if it exists.

@@ -78,7 +78,7 @@ pub(super) fn unknown_scheme(scheme: &str) -> Error {
 
 /// Rejects a password that would be mistaken for a host, database or unknown option, and shown.
 pub(super) fn reject_misplaced_password(url: &Url) -> Result<(), Error> {
-    let address = format!("{}{}{}", url.hosts, url.path, url.fragment).to_ascii_lowercase();
+    let address = format!("{}{}{}", url.hosts_text(), url.path, url.fragment).to_ascii_lowercase();
     let login = url.login.clone().unwrap_or_default().to_string();
     let login = login.to_ascii_lowercase();
 
@@ -119,7 +119,7 @@ pub(super) fn reject_misplaced_fragment(url: &Url) -> Result<(), Error> {
     let has_mark = |option: &UrlOption| option.contains('#') && !is_sentinel_login(option);
     // Nor does it in the name of a Sentinel primary, which is the last part then.
     let ends_with_name = url.scheme == Scheme::RedisSentinel && url.options.is_empty();
-    let is_misplaced = url.hosts.contains('#')
+    let is_misplaced = url.hosts.iter().any(|host| host.contains('#'))
         || url.path.contains('#') && !ends_with_name
         || url.options().any(has_mark)
         || url.fragment.contains('?')

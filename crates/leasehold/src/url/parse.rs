@@ -3,7 +3,7 @@
 use super::known::SENTINEL_LOGIN;
 use super::libpq_tls::LibpqTls;
 use super::opt_out::{INSECURE, is_redis_verify_option};
-use super::parts::{Url, UrlOption};
+use super::parts::{Url, UrlOption, split_hosts};
 use super::scheme::Scheme;
 use super::{comment, dsn, ignored_settings, mistakes};
 use crate::error::Error;
@@ -73,7 +73,9 @@ impl Url {
             self.take_fragment();
         }
         if self.has_slashes {
-            self.hosts.retain(|c| !c.is_whitespace());
+            for host in &mut self.hosts {
+                host.retain(|c| !c.is_whitespace());
+            }
         }
 
         mistakes::reject_misplaced_opt_out(&self)?;
@@ -124,7 +126,7 @@ impl Url {
                 let is_secret = option.is_secret();
                 (option.value.as_mut().unwrap_or(&mut option.name), is_secret)
             }
-            None if self.path.is_empty() => (&mut self.hosts, false),
+            None if self.path.is_empty() => return self.take_fragment_from_hosts(),
             None => (&mut self.path, self.scheme == Scheme::RedisSentinel),
         };
 
@@ -135,6 +137,15 @@ impl Url {
         };
         if let Some(start) = start {
             self.fragment = last_part.split_off(start);
+        }
+    }
+
+    /// A comma in the fragment separates no hosts.
+    fn take_fragment_from_hosts(&mut self) {
+        let mut hosts = self.hosts_text();
+        if let Some(start) = hosts.find('#') {
+            self.fragment = hosts.split_off(start);
+            self.hosts = split_hosts(&hosts);
         }
     }
 

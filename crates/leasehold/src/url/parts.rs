@@ -27,8 +27,9 @@ pub struct Url {
     /// True if `//` follows the scheme.
     pub(crate) has_slashes: bool,
     pub(crate) login: Option<UserInfo>,
-    /// `HOST:PORT,HOST:PORT`, a bucket or a namespace. It may be empty.
-    pub(crate) hosts: String,
+    /// Each `HOST:PORT` between the commas, or a bucket or a namespace. A URL without a host has one
+    /// blank entry, which selects the store's default.
+    pub(crate) hosts: Vec<String>,
     /// Empty or with a leading slash, unless it is the name of a local store.
     pub(crate) path: String,
     /// A `?` or `&` without an option after it leaves an empty one.
@@ -52,7 +53,7 @@ impl Url {
             scheme_name: scheme_name.to_owned(),
             has_slashes,
             login: None,
-            hosts: String::new(),
+            hosts: vec![String::new()],
             path: String::new(),
             options: Vec::new(),
             fragment: String::new(),
@@ -73,6 +74,16 @@ impl Url {
     /// Returns the kind of store.
     pub fn scheme(&self) -> Scheme {
         self.scheme
+    }
+
+    /// True if the URL has any text in the place of its hosts.
+    pub(crate) fn has_hosts(&self) -> bool {
+        self.hosts != [""]
+    }
+
+    /// Returns the hosts as they were written, separated by commas.
+    pub(crate) fn hosts_text(&self) -> String {
+        self.hosts.join(",")
     }
 
     /// Returns the path with its leading slash, or the file of a `sqlite:` URL. It may be empty.
@@ -103,7 +114,7 @@ impl Url {
     /// Returns everything after the head.
     pub(super) fn tail(&self) -> String {
         let login = self.login.as_ref().map(|login| format!("{login}@"));
-        let mut tail = login.unwrap_or_default() + &self.hosts + &self.path;
+        let mut tail = login.unwrap_or_default() + &self.hosts_text() + &self.path;
         if !self.options.is_empty() {
             tail += &format!("?{}", self.query());
         }
@@ -185,7 +196,7 @@ impl Url {
             scheme: Scheme::Redis,
             scheme_name: scheme_name.to_owned(),
             has_slashes: true,
-            hosts: host.to_owned(),
+            hosts: vec![host.to_owned()],
             ..self.clone()
         }
     }
@@ -281,6 +292,10 @@ impl fmt::Display for UrlOption {
             None => f.write_str(&self.name),
         }
     }
+}
+
+pub(super) fn split_hosts(text: &str) -> Vec<String> {
+    text.split(',').map(str::to_owned).collect()
 }
 
 fn split_pair(text: &str, separator: char) -> (String, Option<String>) {

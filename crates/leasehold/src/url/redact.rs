@@ -30,7 +30,8 @@ impl Url {
 
     /// Names the store and its address for a message, as in `Redis at cache:6379`.
     pub fn title(&self) -> String {
-        let address = match &*self.hosts {
+        let hosts = self.hosts_text();
+        let address = match &*hosts {
             _ if self.may_hide_password() => "…",
             // A PostgreSQL URL may have its host in an option.
             "" => self.option("host").unwrap_or(&self.path),
@@ -39,7 +40,7 @@ impl Url {
 
         let kind = match self.scheme {
             Scheme::Objects => return format!("the bucket {address}"),
-            Scheme::Kubernetes if self.hosts.is_empty() => {
+            Scheme::Kubernetes if !self.has_hosts() => {
                 return "Kubernetes, namespace of this user".to_owned();
             }
             Scheme::Kubernetes => return format!("Kubernetes, namespace {address}"),
@@ -81,7 +82,7 @@ impl Url {
             (may_end_login || has_password) && !option.is_any(&LOGIN_OPTIONS)
         };
         // This is `USER:PASSWORD` without its `@HOST`.
-        let is_login = |host: &str| host.contains(':') && host_and_port(host).is_none();
+        let is_login = |host: &String| host.contains(':') && host_and_port(host).is_none();
         // In `//h:1?password=a&b=c@d`, the text before the `@` looks like a login.
         let has_options_in_login = self
             .login
@@ -91,7 +92,7 @@ impl Url {
         let is_hidden = has_options_in_login
             || self.path.contains('@')
             || self.fragment.contains('@')
-            || self.hosts.split(',').any(is_login)
+            || self.hosts.iter().any(is_login)
             || self.options().any(is_suspect);
         is_hidden && !self.is_local()
     }

@@ -5,7 +5,7 @@
 
 use super::known::{LOGIN_OPTIONS, settings_of};
 use super::mistakes::unknown_scheme;
-use super::parts::{Url, UrlOption, UserInfo};
+use super::parts::{Url, UrlOption, UserInfo, split_hosts};
 use super::scheme::{Scheme, canonical_name};
 use crate::error::Error;
 
@@ -56,10 +56,14 @@ impl Url {
             address = before;
         }
 
-        if !self.is_local() {
-            url.hosts = address.split('/').next().unwrap_or_default().to_owned();
-        }
-        url.path = address[url.hosts.len()..].to_owned();
+        let path_start = if self.is_local() {
+            0
+        } else {
+            address.find('/').unwrap_or(address.len())
+        };
+        let (hosts, path) = address.split_at(path_start);
+        url.hosts = split_hosts(hosts);
+        url.path = path.to_owned();
         url
     }
 
@@ -132,10 +136,8 @@ mod tests {
             let url = parse(&format!("etcd://app:{password}@h:1/x?prefix=a"));
 
             assert_eq!(url.user_and_password(), Some(("app", Some(password))));
-            assert_eq!(
-                (&*url.hosts, &*url.path, url.option("prefix")),
-                ("h:1", "/x", Some("a"))
-            );
+            assert_eq!(url.hosts, ["h:1"]);
+            assert_eq!((&*url.path, url.option("prefix")), ("/x", Some("a")));
         }
     }
 
@@ -145,7 +147,21 @@ mod tests {
             let url = parse(text);
 
             assert!(url.login.is_none(), "{text}");
-            assert_eq!((&*url.hosts, url.option("prefix")), ("h:1", Some("a@b")));
+            assert_eq!(url.hosts, ["h:1"]);
+            assert_eq!(url.option("prefix"), Some("a@b"));
+        }
+    }
+
+    #[test]
+    fn hosts_are_split_at_commas_before_path_and_fragment() {
+        for (text, hosts) in [
+            ("etcd://a:1, [::1]:2/x,y", &["a:1", "[::1]:2"][..]),
+            ("redis+cluster://a,b#x,y", &["a", "b"]),
+            ("postgres://a,/app", &["a", ""]),
+            ("postgres:///app", &[""]),
+            ("sqlite:a,b.db", &[""]),
+        ] {
+            assert_eq!(parse(text).hosts, hosts, "{text}");
         }
     }
 

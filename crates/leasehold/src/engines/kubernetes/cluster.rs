@@ -74,8 +74,8 @@ const REMEDIES: Remedies = Remedies {
 /// Parses a URL. Fails with `Config` if it is invalid.
 pub(super) fn parse_url(url: &crate::url::Url) -> Result<Address, Error> {
     let settings = Settings::new(url)?;
-    let is_label = url
-        .hosts
+    let namespace = url.hosts_text();
+    let is_label = namespace
         .chars()
         .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
     if !is_label || url.login.is_some() || !url.path.trim_matches('/').is_empty() {
@@ -112,7 +112,6 @@ pub(super) fn parse_url(url: &crate::url::Url) -> Result<Address, Error> {
         Some(_) => return Err(settings.invalid("in_cluster", "true or false")),
     };
 
-    let namespace = url.hosts.clone();
     let verify = settings.verify;
     Ok(Address {
         namespace,

@@ -38,12 +38,12 @@ impl Target {
         let mut settings = Settings::new(url)?;
         let encrypted = settings.wants_tls(mysql_options_require_tls(&settings)?)?;
 
-        if url.hosts.contains(',') {
+        let [host] = &url.hosts[..] else {
             return Err(Error::config(
                 "the URL names several servers: name only the primary",
             ));
-        }
-        let (name, port) = host_and_port(&url.hosts).ok_or_else(invalid_url)?;
+        };
+        let (name, port) = host_and_port(host).ok_or_else(invalid_url)?;
         let name = decode(name).ok_or_else(invalid_url)?;
         let name = if name.is_empty() {
             "localhost".to_owned()

@@ -67,7 +67,8 @@ pub(super) fn parse_url(url: &Url) -> Result<(Address, Settings<'_>), Error> {
                 .chars()
                 .all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
     };
-    let prefix = if is_name(&url.hosts) {
+    let bucket = url.hosts_text();
+    let prefix = if is_name(&bucket) {
         decode(&url.path)
     } else {
         None
@@ -94,7 +95,6 @@ pub(super) fn parse_url(url: &Url) -> Result<(Address, Settings<'_>), Error> {
         return Err(settings.invalid("endpoint", "https://HOST:PORT or http://HOST:PORT"));
     }
 
-    let bucket = url.hosts.clone();
     let folder = format!("{}/leasehold", prefix.trim_matches('/'))
         .trim_matches('/')
         .to_owned();

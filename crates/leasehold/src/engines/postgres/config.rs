@@ -327,7 +327,7 @@ fn configure_tls(
 fn parse_hosts(settings: &Settings<'_>, common: &Config) -> Option<Vec<Host>> {
     let addresses = settings.get("hostaddr");
     let names = match settings.get("host") {
-        None if settings.url.hosts.is_empty() => addresses,
+        None if !settings.url.has_hosts() => addresses,
         names => names,
     };
     let list = |text: Option<&str>| -> Vec<String> {
@@ -336,8 +336,8 @@ fn parse_hosts(settings: &Settings<'_>, common: &Config) -> Option<Vec<Host>> {
     };
     let addresses = list(addresses);
     let ports = list(settings.get("port"));
-    let port_in = |text: &str| host_and_port(text).and_then(|(_, port)| port);
-    let url_ports: Vec<Option<u16>> = settings.url.hosts.split(',').map(port_in).collect();
+    let port_in = |text: &String| host_and_port(text).and_then(|(_, port)| port);
+    let url_ports: Vec<Option<u16>> = settings.url.hosts.iter().map(port_in).collect();
 
     let host = |(index, text): (usize, &str)| {
         let (name, port) = if text.starts_with('/') {
@@ -373,12 +373,13 @@ fn parse_hosts(settings: &Settings<'_>, common: &Config) -> Option<Vec<Host>> {
         ))
     };
 
-    names
-        .unwrap_or(&settings.url.hosts)
-        .split(',')
-        .enumerate()
-        .map(host)
-        .collect()
+    match names {
+        Some(names) => names.split(',').enumerate().map(host).collect(),
+        None => {
+            let names = settings.url.hosts.iter().map(String::as_str);
+            names.enumerate().map(host).collect()
+        }
+    }
 }
 
 impl Host {

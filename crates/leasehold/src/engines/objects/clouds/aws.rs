@@ -21,7 +21,7 @@ impl BucketOpener<'_> {
             builder.with_config(key, value)
         });
         let mut builder = builder
-            .with_bucket_name(&self.settings.url.hosts)
+            .with_bucket_name(self.settings.url.hosts_text())
             .with_conditional_put(S3ConditionalPut::ETagMatch)
             .with_disable_bulk_delete(true)
             .with_retry(no_retries());

@@ -42,7 +42,7 @@ impl BucketOpener<'_> {
         let service = location::azure_service(&builder);
 
         let builder = builder
-            .with_container_name(&self.settings.url.hosts)
+            .with_container_name(self.settings.url.hosts_text())
             .with_retry(no_retries());
         if builder.get_config_value(&Key::AccountName).is_none() {
             let message =

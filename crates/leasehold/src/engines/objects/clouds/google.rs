@@ -34,7 +34,7 @@ impl BucketOpener<'_> {
             builder.with_config(key, value)
         });
         let mut builder = builder
-            .with_bucket_name(&self.settings.url.hosts)
+            .with_bucket_name(self.settings.url.hosts_text())
             .with_retry(no_retries());
         if let Some(endpoint) = self.endpoint {
             builder = builder.with_base_url(endpoint);

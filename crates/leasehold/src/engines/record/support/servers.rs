@@ -68,14 +68,14 @@ impl Servers {
             source,
         };
 
-        let with_port = |host: &str| {
+        let with_port = |host: &String| {
             let (name, explicit) = settings::host_and_port(host)?;
             let name = if name.is_empty() { "localhost" } else { name };
             Some(settings::format_address(name, explicit.unwrap_or(port)))
         };
         let hosts = url
             .hosts
-            .split(',')
+            .iter()
             .map(with_port)
             .collect::<Option<Vec<String>>>()?;
 

@@ -25,7 +25,7 @@ pub fn servers(url: &Url) -> Result<Vec<Url>, Error> {
 
     let mut shared = url.clone();
     shared.take_option("max_ttl");
-    let hosts = url.hosts.split(',');
+    let hosts = url.hosts.iter();
     Ok(hosts.map(|host| shared.for_redis_server(host)).collect())
 }
 
@@ -46,7 +46,7 @@ impl Config {
             None => DEFAULT_MAX_TTL,
         };
 
-        let count = url.hosts.split(',').filter(|host| !host.is_empty()).count();
+        let count = url.hosts.iter().filter(|host| !host.is_empty()).count();
         if count < 3 {
             return Err(Error::config(format!(
                 "redlock needs three or more independent servers, separated by commas, and the URL names {count}; for one server use redis://"

@@ -110,7 +110,7 @@ impl Target {
         if url.scheme == Scheme::RedisSentinel {
             return Sentinels::parse_url(url, credentials);
         }
-        if url.has_slashes && url.hosts.contains(',') {
+        if url.has_slashes && url.hosts.len() > 1 {
             return Err(Error::config(
                 "the URL names several servers: write redis+cluster:// for a cluster, redis+sentinel://HOSTS/NAME for sentinels, or redlock:// for independent servers",
             ));
@@ -118,7 +118,7 @@ impl Target {
 
         let settings = read_settings(url)?;
         let database = if url.is_redis_socket() { "" } else { &url.path };
-        let address = parse_address(&settings, &url.hosts, DEFAULT_PORT)?;
+        let address = parse_address(&settings, &url.hosts[0], DEFAULT_PORT)?;
         Target::new(&settings, address, database, credentials)
     }
 
@@ -129,7 +129,7 @@ impl Target {
         database: &str,
         credentials: &CredentialSource,
     ) -> Result<Vec<Target>, Error> {
-        let target = |host: &str| {
+        let target = |host: &String| {
             if host.is_empty() {
                 return Err(Error::config(
                     "the URL has an empty host between its commas",
@@ -139,7 +139,7 @@ impl Target {
             let address = parse_address(settings, host, port)?;
             Target::new(settings, address, database, credentials)
         };
-        settings.url.hosts.split(',').map(target).collect()
+        settings.url.hosts.iter().map(target).collect()
     }
 
     /// `database` is the part of the URL's path that names it.
@@ -236,7 +236,7 @@ impl Target {
 /// Config, for an unknown option, or if an unescaped character seems to split a password in two.
 pub(crate) fn read_settings(url: &Url) -> Result<Settings<'_>, Error> {
     // Without the slashes, the rest would be taken for a path, and shown in errors.
-    let has_host = !url.hosts.is_empty() || url.login.is_some();
+    let has_host = url.has_hosts() || url.login.is_some();
     if has_host && !url.has_slashes && !url.is_redis_socket() {
         return Err(Error::config(
             "the URL is missing //: write redis://HOST:PORT",
@@ -305,8 +305,8 @@ fn parse_address(settings: &Settings<'_>, host: &str, default_port: u16) -> Resu
 }
 
 fn socket_path(url: &Url) -> Result<PathBuf, Error> {
-    let path = decode(&format!("{}{}", url.hosts, url.path))?;
-    if path.len() < 2 || url.has_slashes && !url.hosts.is_empty() {
+    let path = decode(&format!("{}{}", url.hosts_text(), url.path))?;
+    if path.len() < 2 || url.has_slashes && url.has_hosts() {
         return Err(Error::config(
             "redis+unix:// needs an absolute path, as in redis+unix:///run/redis/redis.sock",
         ));
