@@ -9,7 +9,7 @@ pub mod report;
 use crate::os::new_runtime;
 use crate::output::fault::{Fault, os_fault};
 use crate::store::Store;
-use leasehold::diagnose::{Finding, diagnose, diagnose_read_only};
+use leasehold::diagnose::{Finding, diagnose_parsed};
 
 /// Checks the store and this host, blocking for a few seconds. `read_only` skips checks that write.
 ///
@@ -17,12 +17,8 @@ use leasehold::diagnose::{Finding, diagnose, diagnose_read_only};
 /// Fails if nothing could be checked.
 pub fn run_checks(store: &Store, read_only: bool) -> Result<Vec<Finding>, Fault> {
     let runtime = new_runtime().map_err(os_fault)?;
-    let url = store.current_url().text();
-    let mut findings = if read_only {
-        runtime.block_on(diagnose_read_only(&url, store.fallback()))?
-    } else {
-        runtime.block_on(diagnose(&url, store.fallback()))?
-    };
+    let checks = diagnose_parsed(store.current_url(), store.fallback().cloned(), read_only);
+    let mut findings = runtime.block_on(checks)?;
 
     findings.extend(host::checks());
     Ok(findings)

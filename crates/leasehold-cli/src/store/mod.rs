@@ -4,6 +4,7 @@
 
 pub mod client;
 mod default_file;
+mod fallback;
 mod fingerprint;
 pub mod notices;
 pub mod outages;
@@ -18,8 +19,8 @@ pub use fingerprint::stable_hash;
 use crate::args::options::StoreOptions;
 use crate::os::shell::HOME_VARIABLE;
 use crate::output::fault::Fault;
-use crate::output::invisible::is_invisible;
 use crate::output::stderr::print_message;
+use fallback::FallbackChoice;
 use leasehold::internal::{default_path, second_default_file};
 use leasehold::url::{Scheme, Url};
 use leasehold::{Client, ClientBuilder, Error, EventKind, Fallback, LockEvent, Observer};
@@ -32,8 +33,7 @@ use std::sync::{Arc, Mutex, Once, PoisonError};
 pub struct Store {
     #[serde(serialize_with = "write_url", deserialize_with = "read_url")]
     url: Url,
-    /// The database that serves while the store is down, or [`LOCAL_UNSAFE`].
-    fallback: Option<String>,
+    fallback: Option<FallbackChoice>,
     /// The file that holds the URL with its current credentials.
     url_file: Option<PathBuf>,
     /// The warnings about the URLs as the user wrote them.
@@ -51,9 +51,6 @@ fn write_url<S: Serializer>(url: &Url, serializer: S) -> Result<S::Ok, S::Error>
 fn read_url<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Url, D::Error> {
     Url::parse(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
 }
-
-/// The `--fallback` value with which the process continues without a store during an outage.
-const LOCAL_UNSAFE: &str = "local-unsafe";
 
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -88,8 +85,12 @@ impl Store {
     /// The other errors of [`Store::choose`].
     pub fn choose_any(options: &StoreOptions) -> Result<Store, Fault> {
         let fallback = match &options.fallback {
-            Some(text) => Some(parse_fallback(text)?),
-            None => read_env("LEASEHOLD_FALLBACK", "use no fallback", parse_fallback)?,
+            Some(text) => Some(FallbackChoice::parse(text)?),
+            None => read_env(
+                "LEASEHOLD_FALLBACK",
+                "use no fallback",
+                FallbackChoice::parse,
+            )?,
         };
 
         let url = match (&options.url, &options.url_file) {
@@ -111,7 +112,7 @@ impl Store {
         let store = if url.text() == "sqlite:" {
             Store::default_file(options.quiet)?
         } else {
-            Store::from_user_url(&url)
+            Store::from_user_url(&url)?
         };
 
         if is_default_file && let Some(second) = second_default_file() {
@@ -130,16 +131,13 @@ impl Store {
         };
         let url_file = file.and_then(url_file::reusable_path);
 
-        let urls = || [&url].into_iter().chain(fallback.iter().flatten());
-        let fallback_text = |database: &Option<Url>| match database {
-            Some(url) => url.text(),
-            None => LOCAL_UNSAFE.to_owned(),
-        };
+        let database = fallback.as_ref().and_then(FallbackChoice::database);
+        let urls = || [&url].into_iter().chain(database);
         Ok(Store {
-            fallback: fallback.as_ref().map(fallback_text),
-            url_file,
             warnings: urls().flat_map(Url::warnings).collect(),
             syntax_warnings: urls().flat_map(Url::syntax_warnings).cloned().collect(),
+            fallback,
+            url_file,
             ..store
         })
     }
@@ -158,15 +156,18 @@ impl Store {
             ));
         }
 
-        Ok(Store::from_file(&path))
+        Ok(Store::from_file(&path)?)
     }
 
     /// Returns the store in the lock file at an absolute path.
-    pub fn from_file(path: &Path) -> Store {
-        Store::new(Url::for_file(encode_path(path)))
+    ///
+    /// # Errors
+    /// The path makes the URL invalid.
+    pub fn from_file(path: &Path) -> Result<Store, Error> {
+        Store::from_file_url(&Url::for_file(encode_path(path)))
     }
 
-    fn from_user_url(url: &Url) -> Store {
+    fn from_user_url(url: &Url) -> Result<Store, Error> {
         // An agent chooses the store for each of its clients.
         static CAVEAT: Once = Once::new();
 
@@ -178,11 +179,21 @@ impl Store {
                 .map(|_| "a relative path names a different lock file in each directory")
         };
 
-        let url = full.unwrap_or_else(|| url.clone());
+        let store = match &full {
+            Some(full) => Store::from_file_url(full)?,
+            None => Store::new(url.clone()),
+        };
         if let Some(caveat) = caveat {
-            CAVEAT.call_once(|| print_message(format_args!("using {}: {caveat}", url.path())));
+            let path = store.url.path();
+            CAVEAT.call_once(|| print_message(format_args!("using {path}: {caveat}")));
         }
-        Store::new(url)
+        Ok(store)
+    }
+
+    /// Parses a URL whose path comes from the file system. Child processes get its text, and must
+    /// find the same lock file in it.
+    fn from_file_url(url: &Url) -> Result<Store, Error> {
+        Store::from_url(&url.text())
     }
 
     /// Returns the store for a URL that this program has made.
@@ -250,8 +261,8 @@ impl Store {
     }
 
     /// Returns the URL of the database that serves while the store is down, if there is one.
-    pub fn fallback(&self) -> Option<&str> {
-        self.fallback.as_deref().filter(|url| *url != LOCAL_UNSAFE)
+    pub fn fallback(&self) -> Option<&Url> {
+        self.fallback.as_ref()?.database()
     }
 
     /// True if a database or this process's memory serves while the store is down.
@@ -284,7 +295,7 @@ impl Store {
 
     /// Names the store and its address, without a secret.
     pub fn title(&self) -> String {
-        match self.fallback().and_then(|text| Url::parse(text).ok()) {
+        match self.fallback() {
             Some(database) => format!("{} or {}", self.url.title(), database.title()),
             None => self.url.title(),
         }
@@ -344,14 +355,14 @@ impl Store {
     /// # Errors
     /// Errors of [`Client::connect`].
     pub async fn connect_ignoring_url_file(&self, builder: ClientBuilder) -> Result<Client, Error> {
-        let builder = match self.fallback.as_deref() {
+        let builder = match &self.fallback {
             None => builder,
-            Some(LOCAL_UNSAFE) => builder
+            Some(FallbackChoice::LocalUnsafe) => builder
                 .fallback(Fallback::LocalUnsafe)
                 .observer(Arc::new(UnprotectedWarning)),
-            Some(url) => builder.fallback(url),
+            Some(FallbackChoice::Database(url)) => builder.fallback(&**url),
         };
-        builder.connect(&self.url.text()).await
+        builder.connect_to(&self.url).await
     }
 }
 
@@ -391,15 +402,6 @@ fn read_env<T>(
 
     let parsed = parse(value).map_err(|error| Fault::usage(format!("{name}: {error}")))?;
     Ok(Some(parsed))
-}
-
-/// Returns the URL of the database, or `None` for [`LOCAL_UNSAFE`].
-fn parse_fallback(text: &str) -> Result<Option<Url>, Error> {
-    let word = text.trim_matches(|c: char| c.is_whitespace() || is_invisible(c));
-    if word.eq_ignore_ascii_case(LOCAL_UNSAFE) {
-        return Ok(None);
-    }
-    Url::parse(text).map(Some)
 }
 
 fn parse_url(text: &str) -> Result<Url, Error> {
@@ -522,7 +524,7 @@ mod tests {
             assert_eq!(store(url).title(), title);
         }
 
-        let fallback = Some("mysql://u:secret@h/app".into());
+        let fallback = Some(FallbackChoice::parse("mysql://u:secret@h/app").unwrap());
         let both = Store {
             fallback,
             ..store("redis://h:1")

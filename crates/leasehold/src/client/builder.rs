@@ -156,7 +156,12 @@ impl ClientBuilder {
         self.connect_to(&Url::parse(url)?).await
     }
 
-    pub(crate) async fn connect_to(mut self, url: &Url) -> Result<Client, Error> {
+    /// Like [`ClientBuilder::connect`], for a URL that is already parsed. For the CLI.
+    ///
+    /// # Errors
+    /// Same as [`Client::connect`].
+    #[doc(hidden)]
+    pub async fn connect_to(mut self, url: &Url) -> Result<Client, Error> {
         let provider = self.credentials.take();
         let provider = provider.filter(|_| url.scheme.has_password());
         let fallback = self.fallback.as_ref().map(Fallback::database).transpose()?;

@@ -34,7 +34,7 @@ pub(super) fn first_store_unreachable(error: &Error) -> Finding {
 pub(super) async fn run_checks(url: &Url, database: &Url) -> Result<Vec<Finding>, Error> {
     let builder = Client::builder()
         .label("doctor".to_owned())
-        .fallback(database.text());
+        .fallback(database);
     let client = builder.connect_to(url).await?;
 
     let name = unique_name();

@@ -10,7 +10,7 @@ use crate::url::ignored_settings;
 pub(super) async fn run_checks(url: &Url, fallback: Option<&Url>) -> Vec<Finding> {
     let mut builder = Client::builder().read_only(true);
     if let Some(database) = fallback {
-        builder = builder.fallback(database.text());
+        builder = builder.fallback(database);
     }
     let Ok(client) = builder.connect_to(url).await else {
         return Vec::new();

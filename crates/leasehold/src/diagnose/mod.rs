@@ -41,7 +41,7 @@ use std::time::Duration;
 /// # }
 /// ```
 pub async fn diagnose(url: &str, fallback: Option<&str>) -> Result<Vec<Finding>, Error> {
-    run_on_thread(url, fallback, false).await
+    diagnose_text(url, fallback, false).await
 }
 
 /// Runs only the read-only checks of [`diagnose`], which mainly cover the server's settings.
@@ -52,12 +52,27 @@ pub async fn diagnose(url: &str, fallback: Option<&str>) -> Result<Vec<Finding>,
 /// # Cancel safety
 /// Nothing is changed.
 pub async fn diagnose_read_only(url: &str, fallback: Option<&str>) -> Result<Vec<Finding>, Error> {
-    run_on_thread(url, fallback, true).await
+    diagnose_text(url, fallback, true).await
 }
 
-async fn run_on_thread(
+async fn diagnose_text(
     url: &str,
     fallback: Option<&str>,
+    read_only: bool,
+) -> Result<Vec<Finding>, Error> {
+    let url = Url::parse(url)?;
+    let fallback = fallback.map(Url::parse).transpose()?;
+    diagnose_parsed(url, fallback, read_only).await
+}
+
+/// Like [`diagnose`] or [`diagnose_read_only`], for URLs that are already parsed. For the CLI.
+///
+/// # Errors
+/// Those of [`diagnose`].
+#[doc(hidden)]
+pub async fn diagnose_parsed(
+    url: Url,
+    fallback: Option<Url>,
     read_only: bool,
 ) -> Result<Vec<Finding>, Error> {
     let runtime = Runtime::with_thread("leasehold-doctor")
@@ -65,8 +80,6 @@ async fn run_on_thread(
     // The task below takes the guard, so the thread stops when the checks are done.
     let thread = RuntimeGuard(runtime.clone());
 
-    let url = Url::parse(url)?;
-    let fallback = fallback.map(Url::parse).transpose()?;
     let findings = runtime.spawn_with_output(async move {
         check_all(&url, fallback.as_ref(), &thread.0, read_only).await
     });

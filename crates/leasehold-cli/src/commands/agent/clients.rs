@@ -265,7 +265,7 @@ mod tests {
         let pool = ClientPool::new(store, true);
 
         let default = pool.key(&hello(None), None).unwrap();
-        assert_eq!(default.store.fallback(), Some("postgres://h:3/a"));
+        assert_eq!(default.store.fallback().unwrap().text(), "postgres://h:3/a");
         let opted_out = HelloRequest {
             no_fallback: true,
             ..hello(None)

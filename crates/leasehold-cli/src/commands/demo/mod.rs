@@ -108,7 +108,7 @@ fn choose_store(args: &Demo) -> Result<(Store, Option<TempDir>), Fault> {
                 "cannot create a temporary directory: {error}; set TMPDIR to a writable one"
             ))
         })?;
-        let store = Store::from_file(&directory.path().join("locks.db"));
+        let store = Store::from_file(&directory.path().join("locks.db"))?;
         return Ok((store, Some(directory)));
     }
 

@@ -17,6 +17,9 @@ pub enum Fallback {
     /// **Unsafe**: the process falls back to in-memory locks, which exclude no other process.
     /// Observers receive each use as [`EventKind::Unprotected`](crate::EventKind::Unprotected).
     LocalUnsafe,
+    /// Like `Store`, for a URL that is already parsed. For the CLI.
+    #[doc(hidden)]
+    Parsed(Box<Url>),
 }
 
 impl Fallback {
@@ -25,6 +28,7 @@ impl Fallback {
         match self {
             Fallback::Store(url) => Url::parse(url).map(Some),
             Fallback::LocalUnsafe => Ok(None),
+            Fallback::Parsed(url) => Ok(Some(Url::clone(url))),
         }
     }
 }
@@ -38,6 +42,13 @@ impl From<&str> for Fallback {
 impl From<String> for Fallback {
     fn from(url: String) -> Fallback {
         Fallback::Store(url)
+    }
+}
+
+#[doc(hidden)]
+impl From<&Url> for Fallback {
+    fn from(url: &Url) -> Fallback {
+        Fallback::Parsed(Box::new(url.clone()))
     }
 }
 
