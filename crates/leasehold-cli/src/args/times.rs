@@ -25,7 +25,7 @@ fn parse_with_hint(text: &str, hint: &str) -> Result<Duration, String> {
         return Err(format!("a time needs a unit: {text}s, {text}ms or {text}m"));
     }
 
-    // Otherwise `5M` would be five months.
+    // Upper-case units are rejected, since `5M` would be five months.
     let lowercase = text.to_lowercase();
     if lowercase != text && humantime::parse_duration(&lowercase).is_ok() {
         return Err(format!("units must be lower case: {lowercase}"));

@@ -23,7 +23,7 @@ use leasehold::internal::{
 };
 use leasehold::{
     Client, ClientBuilder, ClientInfo, Durability, Error, ErrorKind, EventKind, Guard, Inspection,
-    Instant, LockEvent, Observer,
+    Instant, Lock, LockEvent, Observer,
 };
 use std::convert::Infallible;
 use std::error::Error as _;
@@ -46,7 +46,7 @@ const BLOCKED_NOTICE_DELAY: Duration = Duration::from_mins(1);
 /// How far a request to an unresponsive store may exceed `--wait`. Client shutdown adds 200 ms.
 const MAX_OVERRUN: Duration = Duration::from_millis(600);
 
-/// The same for a pool, whose last round over the members may itself take 500 ms.
+/// Replaces [`MAX_OVERRUN`] for a pool, whose last round over the members may itself take 500 ms.
 const MAX_POOL_OVERRUN: Duration = Duration::from_millis(1100);
 
 /// Bounds the lookup of the holder after the wait has timed out.
@@ -164,7 +164,7 @@ impl<'a> LockClient<'a> {
         let with_timeout = async {
             let limit = self.deadline.since(now());
             let first_pause = self.first_pause.clone();
-            timeout_after_pause(limit, &first_pause, self.connect_and_wait(name, &caller))
+            timeout_after_pause(limit, &first_pause, self.connect_and_acquire(name, &caller))
                 .await
                 .unwrap_or_else(|| Err(self.timeout_fault(name)))
         };
@@ -189,29 +189,19 @@ impl<'a> LockClient<'a> {
         caller
     }
 
-    async fn connect_and_wait(&mut self, name: &str, caller: &Caller) -> Result<Vec<Guard>, Fault> {
+    /// Acquires the lock `name`, or members of the pool `name`.
+    async fn connect_and_acquire(
+        &mut self,
+        name: &str,
+        caller: &Caller,
+    ) -> Result<Vec<Guard>, Fault> {
         let request = self.request;
         // A run may have several locks. The client connects for the first one.
         let is_first = self.client.is_none();
         let client = self.connect(name).await?;
         let lock = build_lock(&client, name, &request.lock)?;
         let lock = lock.full_ttl(true).for_caller(caller);
-        if let Some(warning) = client.lock_warning(name)
-            && request.members.is_none()
-        {
-            print_message(format_args!("warning: {warning}"));
-        }
-
-        let cooldown = request
-            .lock
-            .min_hold
-            .unwrap_or_default()
-            .max(request.lock.lock_delay);
-        if let Some(warning) = client.cooldown_warning(cooldown)
-            && is_first
-        {
-            print_message(format_args!("warning: {warning}"));
-        }
+        self.print_lock_warnings(&client, name, is_first);
 
         if let Some(members) = &request.members {
             return self.wait_for_members(&client, name, members, caller).await;
@@ -220,6 +210,38 @@ impl<'a> LockClient<'a> {
         if request.skips_cooldown {
             client.reopen(name).await?;
         }
+        match self.wait_for_lock(&client, name, &lock, is_first).await? {
+            Some(guard) => Ok(vec![guard]),
+            None => Err(busy_fault(&client, name).await),
+        }
+    }
+
+    /// The warning about cooldowns concerns all locks of a run, so only the first one prints it.
+    fn print_lock_warnings(&self, client: &Client, name: &str, is_first: bool) {
+        if let Some(warning) = client.lock_warning(name)
+            && self.request.members.is_none()
+        {
+            print_message(format_args!("warning: {warning}"));
+        }
+
+        let options = &self.request.lock;
+        let cooldown = options.min_hold.unwrap_or_default().max(options.lock_delay);
+        if let Some(warning) = client.cooldown_warning(cooldown)
+            && is_first
+        {
+            print_message(format_args!("warning: {warning}"));
+        }
+    }
+
+    /// Returns `None` if other clients hold the lock until the timeout.
+    async fn wait_for_lock(
+        &mut self,
+        client: &Client,
+        name: &str,
+        lock: &Lock,
+        is_first: bool,
+    ) -> Result<Option<Guard>, Fault> {
+        let request = self.request;
 
         // Discard the failures of an earlier lock, which was granted after all.
         while self.fatal.try_recv().is_ok() {}
@@ -234,24 +256,11 @@ impl<'a> LockClient<'a> {
             }
         };
 
-        let granted = tokio::select! {
-            granted = report_wait(request, self.store, name, &client, acquiring) => granted?,
-            never = post_blocked(&client, !is_first), if !request.is_candidate => match never {},
-            Some(error) = self.fatal.recv() => return Err(error.into()),
-        };
-        if let Some(guard) = granted {
-            return Ok(vec![guard]);
+        tokio::select! {
+            granted = report_wait(request, self.store, name, client, acquiring) => Ok(granted?),
+            never = post_blocked(client, !is_first), if !request.is_candidate => match never {},
+            Some(error) = self.fatal.recv() => Err(error.into()),
         }
-
-        // The holder only improves the message, so a failed lookup does not change the exit code.
-        let reason = match timeout(INSPECT_TIMEOUT, client.inspect(name)).await {
-            Ok(Ok(inspection)) => view::holder_text(&inspection),
-            _ => "held by another client".into(),
-        };
-        Err(Fault::new(
-            exit::BUSY,
-            format!("{name} was not granted: {reason}"),
-        ))
     }
 
     async fn wait_for_members(
@@ -410,6 +419,16 @@ impl<'a> LockClient<'a> {
         )
         .await;
     }
+}
+
+/// Returns the fault for a lock that other clients held until the timeout.
+async fn busy_fault(client: &Client, name: &str) -> Fault {
+    // The holder only improves the message, so a failed lookup does not change the exit code.
+    let reason = match timeout(INSPECT_TIMEOUT, client.inspect(name)).await {
+        Ok(Ok(inspection)) => view::holder_text(&inspection),
+        _ => "held by another client".into(),
+    };
+    Fault::new(exit::BUSY, format!("{name} was not granted: {reason}"))
 }
 
 /// Awaits `work`, unless a terminating signal arrives. A result that is ready takes precedence.

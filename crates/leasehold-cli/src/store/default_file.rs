@@ -1,6 +1,7 @@
 //! Rejects a command without a URL if its default file is probably not meant.
 //!
-//! That takes a sign of processes that the file would not exclude. `--url sqlite:` confirms it.
+//! A rejection needs a sign of processes that the file would not exclude. `--url sqlite:` confirms
+//! the file.
 
 use crate::args::options::StoreOptions;
 use crate::output::fault::Fault;

@@ -480,7 +480,7 @@ fn encode_path(path: &Path) -> String {
             text.push(c);
         }
     }
-    // That would look like a variable that was not expanded.
+    // `${` and `$(` would look like a variable that was not expanded.
     text.replace("${", "%24{").replace("$(", "%24(")
 }
 

@@ -21,17 +21,19 @@ impl Url {
 
     /// Like [`Url::identity`], but keeps the text before an `@` in the path or in an option.
     pub fn exact_identity(&self) -> String {
-        let tail = self.tail();
-        let text = self.text();
-        if text
+        let starts_with_hosts = self
+            .text()
             .split_once("://")
-            .is_some_and(|(_, rest)| begins_with_hosts(rest))
-        {
-            return self.identity_of(&tail.replace('@', "%40"));
+            .is_some_and(|(_, rest)| begins_with_hosts(rest));
+        if !starts_with_hosts {
+            return self.identity();
         }
-        self.identity_of(&tail)
+
+        // This URL has no login. Once encoded, no later `@` is mistaken for the end of one.
+        self.identity_of(&self.tail().replace('@', "%40"))
     }
 
+    /// Returns the identity of this scheme with `tail`, the text that follows it.
     fn identity_of(&self, tail: &str) -> String {
         let authority = tail.split(['/', '?', '#']).next().unwrap_or_default();
         let at = authority.rfind('@').or_else(|| tail.rfind('@'));

@@ -22,8 +22,8 @@ use tokio::time::sleep;
 /// with the same key need not connect again.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The same after a `goodbye`. A program that opens and closes a client for each request still keeps
-/// its connection while it is busy.
+/// Replaces [`IDLE_TIMEOUT`] after a `goodbye`. A program that opens and closes a client for each
+/// request still keeps its connection while it is busy.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(200);
 
 struct PooledClient {

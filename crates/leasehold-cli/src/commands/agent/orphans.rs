@@ -51,7 +51,7 @@ impl Origin {
         };
         let survey = Survey::take(&client);
 
-        // Otherwise it may include the client's orphans.
+        // If the client has exited meanwhile, the new survey may include its orphans.
         if !self.has_exited() {
             self.survey.replace(survey);
         }

@@ -15,7 +15,7 @@ pub struct RunHistory {
 #[derive(Clone, Debug, Default)]
 pub struct WitnessHistory {
     pub kept: u64,
-    /// Those whose lock the store granted again before their deadline.
+    /// The witnesses whose lock the store granted again before their deadline.
     pub lost: Vec<LostWitness>,
     /// How many should have outlasted an outage, but expired before they could be checked.
     pub expired: u64,

@@ -108,7 +108,7 @@ pub(super) fn open_linked<T>(
         return open();
     }
 
-    // Otherwise two processes could each create a file, or one could remove the other's new file.
+    // Without a lock, two processes could each create a file, or one could remove the other's.
     let must_lock = !path.exists() || paths.iter().any(|default| is_dangling(default));
     let _lock = paths
         .last()

@@ -19,7 +19,7 @@ pub struct PoolMembers {
     pub(super) pool: ResourceName,
     /// Their full names, sorted and without duplicates.
     pub(super) names: Arc<[ResourceName]>,
-    /// The same in every process and version.
+    /// Every process and version computes the same checksum.
     pub(super) checksum: u64,
     given: Vec<String>,
 }

@@ -26,9 +26,9 @@ pub(super) struct Ballot<'w> {
     pub(super) notices: Notices,
     /// This client's waits for those keys.
     pub(super) waits: BTreeMap<WaitId, &'w Arc<LongWait>>,
-    /// Those whose present notices, and no others, were in the store before the reading.
+    /// The waits whose present notices, and no others, were in the store before the reading.
     pub(super) may_conclude: BTreeSet<WaitId>,
-    /// Those whose place in the queue is unknown.
+    /// The waits whose place in the queue is unknown.
     pub(super) unconfirmed: BTreeSet<WaitId>,
 }
 

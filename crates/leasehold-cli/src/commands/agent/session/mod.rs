@@ -61,7 +61,7 @@ pub struct Session {
     /// Shared with the other sessions of the same process.
     link: Rc<StoreLink>,
     claims: Rc<RefCell<SessionClaims>>,
-    /// Those of all sessions of the same process and store.
+    /// The claims of all sessions of the same process and store.
     process_claims: Rc<ProcessClaims>,
     waits: hello::WaitSettings,
     /// Oldest first.

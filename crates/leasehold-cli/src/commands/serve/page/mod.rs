@@ -182,7 +182,7 @@ fn events(server: Arc<ServerState>, request: &Parts) -> Result<Response, Rejecti
         Some((Ok::<_, Infallible>(event), stream))
     });
 
-    // Otherwise nginx buffers small events.
+    // Without this header, nginx buffers small events.
     let unbuffered = (HeaderName::from_static("x-accel-buffering"), "no");
     let headers = [(header::CONTENT_TYPE, "text/event-stream"), unbuffered];
     Ok((COMMON_HEADERS, headers, Body::from_stream(events)).into_response())

@@ -60,7 +60,7 @@ pub(super) fn check_standbys(clients: &[WalClient], synchronous_names: &str) -> 
 
 /// True if a commit needs no confirmation but those of `others`.
 fn can_confirm_alone(others: &[&str], synchronous_names: &str) -> bool {
-    // That is Neon's storage, which replays nothing.
+    // `walproposer` is Neon's storage, which replays nothing.
     if synchronous_names == "walproposer" {
         return false;
     }

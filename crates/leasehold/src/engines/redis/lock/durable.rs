@@ -61,9 +61,8 @@ impl Locks {
         request: Request,
         on_done: impl FnOnce(Result<(), Error>) + Send + 'static,
     ) {
-        // `WAIT` needs a preceding write. Raising the token counter to the server's clock always
-        // writes, and is harmless.
-        let raise = self.raise_call(&request.resource, 0);
+        // Raising the token counter to the server's clock is harmless.
+        let raise = self.write_before_wait(&request.resource, 0);
 
         // An extended wait can end too late for the claim itself, which must then be repeated.
         let send_by = request.extended_deadline.map_or(Instant::FAR, |_| {
@@ -94,7 +93,7 @@ impl Locks {
         // After a failover, the new primary may have the same claim, but a counter below the token
         // that the old primary gave it.
         let seen = self.seen_token(&request.resource);
-        let raise = self.raise_call(&request.resource, seen);
+        let raise = self.write_before_wait(&request.resource, seen);
         let call = self.prepare_confirmation(&request, call);
         self.confirm(request, vec![call, raise], on_done);
     }

@@ -125,12 +125,17 @@ impl Locks {
         let _ = conn.send(&[eval_cmd(&call, true)], now + IO_TIMEOUT, on_reply);
     }
 
-    /// Returns a call that always writes, and raises a lock's counter to at least `minimum`.
-    pub(super) fn raise_call(&self, resource: &ResourceName, minimum: u64) -> Call {
+    /// Builds the write that precedes a wait for replicas or the disk, which covers only a
+    /// connection's own writes. It raises the lock's token counter to at least `minimum`.
+    pub(super) fn write_before_wait(&self, resource: &ResourceName, minimum: u64) -> Call {
         let counter = self.space.counter_of(resource);
-        match self.tracked_node(resource) {
-            Some(_) => raise_unless_low(&counter, minimum),
-            None => raise_to(&counter, minimum),
+
+        // A low counter shows a loss of data, so raising it would skip or end a recovery.
+        let takes_part_in_recoveries = self.tracked_node(resource).is_some();
+        if takes_part_in_recoveries {
+            raise_unless_low(&counter, minimum)
+        } else {
+            raise_to(&counter, minimum)
         }
     }
 
@@ -145,7 +150,7 @@ impl Locks {
     ) -> Result<(), Error> {
         if let Some(server) = self.tracked_node(resource) {
             self.check_recovery(&server).await?;
-            // That has raised a single server's counter, but not that of a slot.
+            // The check has raised a single server's counter, but not that of a slot.
             if self.single_tracker().is_some() && !server.tracker.is_denied() {
                 return Ok(());
             }

@@ -113,7 +113,7 @@ impl Locks {
             && has_left_lock(reply)
             && let resource = &leaving.request.resource
             && let Ok(node) = self.servers.node_for(self.slot(resource))
-            && let Some(wait) = node.wait_briefly(self.raise_call(resource, 0))
+            && let Some(wait) = node.wait_briefly(self.write_before_wait(resource, 0))
         {
             return self.reply_after(wait, leaving, event, driver.clone());
         }

@@ -203,8 +203,8 @@ async fn ask_cluster(
         candidates.retain(|node| contains_text(&slots, node.id));
     }
 
-    // One that has answered on the bus since it vanished is not cut off. It cannot replicate, as
-    // after a change of the password, and the Cluster would never report it as failed.
+    // A replica that has answered on the Cluster bus since it went offline is not cut off. It cannot
+    // replicate, as after a change of the password, and the Cluster would never report it as failed.
     if !candidates.is_empty()
         && replicas.online.is_empty()
         && let Some(now_ms) = read_clock_ms(surveyor).await

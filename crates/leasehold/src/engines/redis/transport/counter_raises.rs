@@ -1,7 +1,7 @@
 //! Tracks when a connection must raise a token counter to the server's clock.
 //!
-//! That keeps tokens increasing after data loss. The handshake raises it first, except on a Cluster,
-//! where each slot has its own counter.
+//! A raise keeps tokens increasing after data loss. The handshake does the first, except on a
+//! Cluster, where each slot has its own counter.
 
 use crate::runtime::Unpoisoned;
 use leasehold_core::Instant;

@@ -58,42 +58,36 @@ struct Unacknowledged {
 }
 
 impl OnlineReplicas {
-    /// Reads the reply to `INFO replication`.
+    /// Classifies the replicas in a reply to `INFO replication`.
     pub(crate) fn update(&mut self, info: &Info, now: Instant) -> Replicas {
-        let connected = info.number("connected_slaves");
-        let connected = connected.and_then(|count| u16::try_from(count).ok());
-        // A line is `None` if the server counts a replica without describing it.
-        let mut lines: Vec<Option<&str>> = (0..connected.unwrap_or(0))
-            .map(|index| info.field(&format!("slave{index}")))
-            .filter(|line| number(*line, "port") != Some(0))
-            .collect();
-        let count = lines.len();
-        lines.retain(|line| !line.is_some_and(awaits_snapshot));
+        let mut online = ReplicaLine::all_in(info);
+        let listed_count = online.len();
+        online.retain(|replica| !replica.awaits_snapshot());
 
         // Before the primary's first write, there is nothing to acknowledge.
         let has_written = info.number("master_repl_offset") != Some(0);
-        let has_no_ack = |line: &Option<&str>| has_written && number(*line, "offset") == Some(0);
-        let has_acknowledged = !lines.iter().all(has_no_ack);
-        if lines.is_empty() || has_acknowledged {
+        let has_acknowledged = online
+            .iter()
+            .any(|replica| !has_written || replica.number("offset") != Some(0));
+
+        // A replica that keeps sending signs of life, but acknowledges nothing, loads its snapshot.
+        if online.is_empty() || has_acknowledged {
             self.unacknowledged = None;
-        } else if self.record_unacknowledged(&lines, now) >= LOADING_DETECTION_DELAY {
-            lines.retain(|line| number(*line, "lag").is_none_or(|lag| lag > MAX_LOADING_LAG_SECS));
+        } else if self.record_unacknowledged(&online, now) >= LOADING_DETECTION_DELAY {
+            online.retain(|replica| !replica.may_be_loading());
         }
 
-        let is_responding = |line: &Option<&str>| {
-            number(*line, "lag").is_none_or(|lag| lag <= MAX_RESPONDING_LAG_SECS)
-        };
         Replicas {
-            syncing: count - lines.len(),
-            is_responding: lines.iter().any(is_responding),
+            online: online.iter().map(ReplicaLine::address).collect(),
+            syncing: listed_count - online.len(),
+            is_responding: online.iter().any(ReplicaLine::is_responding),
             has_acknowledged,
-            online: lines.into_iter().map(address).collect(),
         }
     }
 
     /// Returns for how long these replicas have been seen to acknowledge nothing.
-    fn record_unacknowledged(&mut self, lines: &[Option<&str>], now: Instant) -> Duration {
-        let addresses: Vec<String> = lines.iter().copied().map(address).collect();
+    fn record_unacknowledged(&mut self, replicas: &[ReplicaLine<'_>], now: Instant) -> Duration {
+        let addresses: Vec<String> = replicas.iter().map(ReplicaLine::address).collect();
         let is_continued = |series: &Unacknowledged| {
             series.addresses == addresses && now.since(series.last_read_at) <= MAX_READING_INTERVAL
         };
@@ -111,20 +105,47 @@ impl OnlineReplicas {
     }
 }
 
-fn awaits_snapshot(line: &str) -> bool {
-    subfield(line, "state")
-        .is_some_and(|state| SYNC_STATES.iter().any(|prefix| state.starts_with(prefix)))
-}
+/// A replica's line of `INFO`. `None` if the server counts the replica without describing it.
+struct ReplicaLine<'a>(Option<&'a str>);
 
-fn number(line: Option<&str>, name: &str) -> Option<u64> {
-    subfield(line?, name)?.parse().ok()
-}
+impl<'a> ReplicaLine<'a> {
+    fn all_in(info: &'a Info) -> Vec<ReplicaLine<'a>> {
+        let connected = info.number("connected_slaves");
+        let connected = connected.and_then(|count| u16::try_from(count).ok());
+        (0..connected.unwrap_or(0))
+            .map(|index| ReplicaLine(info.field(&format!("slave{index}"))))
+            .filter(|replica| replica.number("port") != Some(0))
+            .collect()
+    }
 
-fn address(line: Option<&str>) -> String {
-    let field = |name| subfield(line?, name);
-    match (field("ip"), field("port")) {
-        (Some(ip), Some(port)) => format!("{ip}:{port}"),
-        _ => "(unknown address)".to_owned(),
+    fn awaits_snapshot(&self) -> bool {
+        self.field("state")
+            .is_some_and(|state| SYNC_STATES.iter().any(|prefix| state.starts_with(prefix)))
+    }
+
+    fn may_be_loading(&self) -> bool {
+        self.number("lag")
+            .is_some_and(|lag| lag <= MAX_LOADING_LAG_SECS)
+    }
+
+    fn is_responding(&self) -> bool {
+        self.number("lag")
+            .is_none_or(|lag| lag <= MAX_RESPONDING_LAG_SECS)
+    }
+
+    fn address(&self) -> String {
+        match (self.field("ip"), self.field("port")) {
+            (Some(ip), Some(port)) => format!("{ip}:{port}"),
+            _ => "(unknown address)".to_owned(),
+        }
+    }
+
+    fn number(&self, name: &str) -> Option<u64> {
+        self.field(name)?.parse().ok()
+    }
+
+    fn field(&self, name: &str) -> Option<&'a str> {
+        subfield(self.0?, name)
     }
 }
 

@@ -65,19 +65,23 @@ impl Locks {
             Err(Stop::Command(error)) => error,
         };
 
-        match self.servers.on_rejection(&conn, &error) {
-            Some((cluster, Redirect::Moved(..))) => {
-                cluster.request_refresh();
-                Err(pause_error())
-            }
-            None if !is_denial(&error) => Err(error.into_error(&self.space)),
-            // A migration of the one slot with the recovery's keys must not stop the whole node.
-            _ => {
-                server.tracker.with(Participant::deny);
-                recovery.wake_waiters(self, server);
-                Ok(())
-            }
+        let redirect = self.servers.on_rejection(&conn, &error);
+        if let Some((cluster, Redirect::Moved(..))) = redirect {
+            // The recovery's keys have moved, so a later check needs the new map of the slots.
+            cluster.request_refresh();
+            return Err(pause_error());
         }
+
+        // Any other redirect means a migration of the one slot with the recovery's keys, which must
+        // not stop the whole node.
+        let must_give_up = redirect.is_some() || is_denial(&error);
+        if !must_give_up {
+            return Err(error.into_error(&self.space));
+        }
+
+        server.tracker.with(Participant::deny);
+        recovery.wake_waiters(self, server);
+        Ok(())
     }
 
     pub(super) fn is_on(&self, server: &TrackedNode, resource: &ResourceName) -> bool {
@@ -100,6 +104,8 @@ impl Locks {
 }
 
 impl Recovery {
+    /// Returns once the server has no open recovery. While it has one, this restores the client's
+    /// holds and tries to close the recovery, and fails with the pause's error if that stays open.
     async fn take_part(
         &self,
         locks: &Arc<Locks>,
@@ -128,7 +134,8 @@ impl Recovery {
                     let is_called = tracker.with(|participant| participant.is_called(id));
                     let answering = (is_complete && is_called).then_some(locks.client);
                     let call = close(&keys, tracker.evidence(), id, answering);
-                    if locks.eval_here(conn, &call).await? == Reply::Int(1) {
+                    let stays_open = locks.eval_here(conn, &call).await? == Reply::Int(1);
+                    if stays_open {
                         return Err(paused());
                     }
                 }
