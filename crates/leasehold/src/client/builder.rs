@@ -160,6 +160,9 @@ impl ClientBuilder {
     ///
     /// # Errors
     /// Same as [`Client::connect`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future closes its connections and leaves nothing in the store.
     #[doc(hidden)]
     pub async fn connect_to(mut self, url: &Url) -> Result<Client, Error> {
         let provider = self.credentials.take();

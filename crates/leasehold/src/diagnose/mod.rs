@@ -69,6 +69,9 @@ async fn diagnose_text(
 ///
 /// # Errors
 /// Those of [`diagnose`].
+///
+/// # Cancel safety
+/// If the future is dropped, the keys of the checks expire within 30 s.
 #[doc(hidden)]
 pub async fn diagnose_parsed(
     url: Url,
