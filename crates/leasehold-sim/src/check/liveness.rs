@@ -205,7 +205,7 @@ impl Checker<'_> {
 
     /// How much later than usual a waiter for this attempt's lock may poll at `at`: a twentieth of the
     /// longest wait so far, up to 500 ms. See `docs/stores/mysql.md`.
-    fn standstill_delay(&self, attempt: &Attempt, at: Duration) -> Duration {
+    pub(super) fn standstill_delay(&self, attempt: &Attempt, at: Duration) -> Duration {
         if !self.scenario.is_polled {
             return Duration::ZERO;
         }

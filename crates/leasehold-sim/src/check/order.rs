@@ -92,7 +92,7 @@ impl Checker<'_> {
             let is_shared = !waiter.job.kind.is_exclusive() && !winner.job.kind.is_exclusive();
             let observed = at
                 + if is_shared {
-                    self.max_hand_off_time()
+                    self.max_hand_off_time() + self.standstill_delay(waiter, at)
                 } else {
                     Duration::ZERO
                 };
