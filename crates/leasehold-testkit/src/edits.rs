@@ -1,7 +1,7 @@
 //! Random edits of random records, and the comparison of a store's results with the core's.
 
 use crate::random::{HOUR, Random};
-use leasehold_core::table::{Edit, EditAction, LineEdit, Record, Tokens};
+use leasehold_core::table::{Edit, EditAction, LineEdit, Outcome, Record, TAKES_MARK, Tokens};
 use leasehold_core::{ClaimId, Instant, LeaseSpan, LeaseTerms, ReqNo};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,12 +24,20 @@ pub struct EditCase {
     pub text: String,
     /// The edit.
     pub edit: Edit,
+    /// True if it is for a store whose waiters take their permits.
+    pub has_takes: bool,
 }
 
 /// Returns so many cases, from the seed in `LEASEHOLD_SEED`.
 pub fn cases(count: usize) -> impl Iterator<Item = EditCase> {
     let mut random = Random::from_env();
-    std::iter::repeat_with(move || random.case()).take(count)
+    std::iter::repeat_with(move || random.case(false)).take(count)
+}
+
+/// Like [`cases`], for a store whose waiters take their permits.
+pub fn cases_with_takes(count: usize) -> impl Iterator<Item = EditCase> {
+    let mut random = Random::from_env();
+    std::iter::repeat_with(move || random.case(true)).take(count)
 }
 
 impl EditCase {
@@ -38,27 +46,39 @@ impl EditCase {
         Record::read(&self.text, BASE, write).expect("the record is valid")
     }
 
+    /// True if the core executes the edit.
+    pub fn is_accepted(&self) -> bool {
+        self.expected(1).is_some()
+    }
+
+    fn expected(&self, write: u64) -> Option<Outcome<String>> {
+        let now = BASE + AGE + Duration::from_micros(1);
+        let tokens = &mut Tokens::after(write + u64::from(Tokens::PER_WRITE));
+        if !self.has_takes {
+            return self.edit.apply(&self.text, BASE, write, now, tokens);
+        }
+
+        let edited = (self.edit).apply_with_takes(&self.text, BASE, write, now, tokens)?;
+        Some(Outcome {
+            reply: edited,
+            grants: Vec::new(),
+            revoked: Vec::new(),
+        })
+    }
+
     /// Checks the text that a store has made of the record, or `None` if it has rejected the edit.
     /// Returns the messages that the store must have sent.
     ///
     /// # Panics
     /// If the core has another result.
     pub fn check(&self, write: u64, edited: Option<&str>) -> Vec<String> {
-        let first_token = write + u64::from(Tokens::PER_WRITE);
-        let now = BASE + AGE + Duration::from_micros(1);
-        let expected = self.edit.apply(
-            &self.text,
-            BASE,
-            write,
-            now,
-            &mut Tokens::after(first_token),
-        );
+        let expected = self.expected(write);
 
         let expected_lines = expected
             .as_ref()
-            .map(|outcome| normalize(&outcome.reply, write));
+            .map(|outcome| self.normalize(&outcome.reply, write));
         assert_eq!(
-            edited.map(|text| normalize(text, write)),
+            edited.map(|text| self.normalize(text, write)),
             expected_lines,
             "{self:#?}"
         );
@@ -71,10 +91,8 @@ impl EditCase {
             .holds;
         let tokens: BTreeSet<_> = holds.iter().map(|hold| hold.token).collect();
         let new_holds = holds.iter().filter(|hold| hold.since >= BASE + AGE);
-        assert!(
-            tokens.len() == holds.len() && new_holds.is_sorted_by_key(|hold| hold.token),
-            "{edited}"
-        );
+        let is_in_order = self.has_takes || new_holds.is_sorted_by_key(|hold| hold.token);
+        assert!(tokens.len() == holds.len() && is_in_order, "{edited}");
 
         let mut messages = Vec::new();
         for grant in expected.grants {
@@ -87,6 +105,17 @@ impl EditCase {
             }
         }
         messages
+    }
+
+    fn normalize(&self, text: &str, write: u64) -> Vec<String> {
+        let mut lines = normalize(text, write);
+        // A take leaves its line where it is, so the holds are in no particular order.
+        if self.has_takes {
+            let holds = lines.iter().filter(|line| line.starts_with('h')).count();
+            let first = lines.partition_point(|line| line.as_str() < "h");
+            lines[first..first + holds].sort();
+        }
+        lines
     }
 }
 
@@ -119,15 +148,21 @@ fn normalize(text: &str, write: u64) -> Vec<String> {
 }
 
 impl Random {
-    fn case(&mut self) -> EditCase {
-        let capacity = self.pick(&[2, 3, 5, 65536]);
-        let mut text = self.record(capacity);
+    fn case(&mut self, has_takes: bool) -> EditCase {
+        let smallest = if has_takes { 1 } else { 2 };
+        let capacity = self.pick(&[smallest, 2, 3, 5, 65536]);
+        let mut text = self.record(capacity, has_takes);
         let record = Record::read(&text, BASE, 1).expect("the record is valid");
         if !self.is_rare() {
-            record.open_to_edits(BASE, &mut text);
+            if has_takes {
+                record.open_to_takes(BASE, &mut text);
+            } else {
+                record.open_to_edits(BASE, &mut text);
+            }
         }
         for client in record.clients() {
-            text += &format!("i {client:016x} {{\"program\":\"old\"}}\n");
+            let mark = if self.is_rare() { "{" } else { TAKES_MARK };
+            text += &format!("i {client:016x} {mark}\"program\":\"old\"}}\n");
         }
         if self.is_rare() {
             text += &format!("+0 {capacity} {} 1 1 1 1 0\n", ClaimId::new(9, 9));
@@ -135,7 +170,7 @@ impl Random {
 
         let mut lines: Vec<LineEdit> = Vec::new();
         for _ in 0..self.pick(&[0, 1, 1, 1, 2, 3, 5]) {
-            let line = self.line(&record);
+            let line = self.line(&record, has_takes);
             if lines.iter().all(|other| other.claim != line.claim) {
                 lines.push(line);
             }
@@ -154,17 +189,24 @@ impl Random {
             seed: self.seed,
             text,
             edit,
+            has_takes,
         }
     }
 
-    fn record(&mut self, capacity: u32) -> String {
+    fn record(&mut self, capacity: u32, has_takes: bool) -> String {
         let mut text = format!("1 {capacity}\n");
-        let holders = self.pick(&[1, 1, 2, 3]);
         let waiters = self.pick(&[0, 0, 0, 1, 2, 4, 24]);
+        let fewest_holders = u64::from(!has_takes || waiters == 0);
+        let holders = self.pick(&[fewest_holders, 1, 2, 3]);
 
         for index in 0..holders + waiters {
             let claim = ClaimId::new(self.pick(&[CLIENT, CLIENT, 2]), index);
-            let permits = if index < 6 { self.permits(capacity) } else { 1 };
+            let has_one_permit = index >= 6 || has_takes && index >= holders;
+            let permits = if has_one_permit {
+                1
+            } else {
+                self.permits(capacity)
+            };
             let since = self.micros(&[0, 1]);
             let has_expired = index == 0 && self.is_rare();
             let end = self.micros(if has_expired { &[1] } else { &[3, 5, 6, 8] });
@@ -182,12 +224,13 @@ impl Random {
     }
 
     fn permits(&mut self, capacity: u32) -> u32 {
-        self.pick(&[1, 1, 1, 1, 2, capacity])
+        self.pick(&[1, 1, 1, 1, 2, capacity]).min(capacity)
     }
 
-    fn line(&mut self, record: &Record) -> LineEdit {
-        use EditAction::{Join, Leave, Renew, Repeat, Try};
-        let action = self.pick(&[Join, Try, Repeat, Renew, Leave, Leave]);
+    fn line(&mut self, record: &Record, has_takes: bool) -> LineEdit {
+        use EditAction::{Join, Leave, Renew, Repeat, Take, Try};
+        let frequent = if has_takes { Take } else { Leave };
+        let action = self.pick(&[Join, Try, Repeat, Renew, Leave, frequent]);
 
         let holders = record.holds.iter().map(|hold| hold.claim);
         let waiters = record.queue.iter().map(|entry| entry.claim).take(2);

@@ -140,6 +140,7 @@ fn database_modules() -> Vec<Group> {
         module("libpq_tls").uses(&[Postgres, Openssl]),
         module("mysql").uses(&[Mariadb]),
         module("mysql_snapshots").uses(&[Mariadb]),
+        module("mysql_takes").uses(&[Mariadb]),
         module("mysql_triggers").uses(&[Mariadb]),
         module("mysql_versions").uses(&[Mariadb]),
         module("galera").uses(&[Mariadb, Galera]),
@@ -366,7 +367,8 @@ fn other_server_versions() -> Vec<Group> {
     let old_mysql_limits =
         Selection::of(&["doctor", "fence"]).only(&["old_mysql", "no_check_on_mysql"]);
     let postgres_faults = Selection::of(&["postgres", "postgres_standby"]);
-    let mysql_faults = Selection::of(&["mysql", "mysql_snapshots", "mysql_versions"]);
+    let mysql_faults =
+        Selection::of(&["mysql", "mysql_snapshots", "mysql_takes", "mysql_versions"]);
     let mysql_restarts = Selection::of(&["verify_restarts"]).only(&["mysql"]);
 
     vec![

@@ -12,7 +12,8 @@
 //! then swaps the record, which removes what has expired. A write without these fields closes the
 //! record too.
 //!
-//! [`Edit::apply`] is the reference for the Lua script and the SQL statements.
+//! [`Edit::apply`] is the reference for the Lua script and PostgreSQL's statement. MySQL's cannot
+//! grant to other claims, and follows `take.rs`.
 
 use super::record::Record;
 use super::text::offset;
@@ -64,6 +65,9 @@ pub enum EditAction {
     Try,
     /// A waiter refreshes its entry, or a holder is granted again.
     Repeat,
+    /// A waiter holds if it is [due](Record::is_due), and otherwise keeps its line as it is. Only for
+    /// [`Edit::apply_with_takes`].
+    Take,
     /// A holder extends its lease.
     Renew,
     /// A holder or a waiter leaves, without a cooldown.
@@ -77,6 +81,7 @@ impl EditAction {
             EditAction::Join => "join",
             EditAction::Try => "try",
             EditAction::Repeat => "repeat",
+            EditAction::Take => "take",
             EditAction::Renew => "renew",
             EditAction::Leave => "leave",
         }
@@ -89,7 +94,7 @@ impl EditAction {
 
     /// True if it may be granted.
     pub fn is_claim(self) -> bool {
-        self.is_new() || self == EditAction::Repeat
+        !matches!(self, EditAction::Renew | EditAction::Leave)
     }
 }
 
@@ -122,7 +127,9 @@ impl EditState {
 
         let until = base + Duration::from_micros(until);
         match state {
-            "e" if now < until && !text.contains("\n+") => EditState::Open { capacity, until },
+            "e" | "t" if now < until && !text.contains("\n+") => {
+                EditState::Open { capacity, until }
+            }
             "p" if now < until => EditState::Paused(until),
             _ => EditState::Closed,
         }
@@ -146,13 +153,13 @@ impl Record {
         let lease_ends = self.holds.iter().map(|hold| hold.lease_end);
         let entry_ends = self.queue.iter().map(|entry| entry.end);
         if let Some(until) = lease_ends.chain(entry_ends).min() {
-            self.extend_header(text, 'e', offset(until, base));
+            Record::extend_header(text, 'e', offset(until, base), self.free_permits());
         }
     }
 
-    fn extend_header(&self, text: &mut String, state: char, until: i64) {
+    pub(super) fn extend_header(text: &mut String, state: char, until: i64, free: i64) {
         if let Some(end) = text.find('\n') {
-            text.insert_str(end, &format!(" {state} {until} {}", self.free_permits()));
+            text.insert_str(end, &format!(" {state} {until} {free}"));
         }
     }
 
@@ -173,6 +180,11 @@ impl Record {
     fn is_held_by(&self, claim: ClaimId) -> bool {
         self.holds.iter().any(|hold| hold.claim == claim)
     }
+
+    pub(super) fn remove(&mut self, claim: ClaimId) {
+        self.holds.retain(|hold| hold.claim != claim);
+        self.queue.retain(|entry| entry.claim != claim);
+    }
 }
 
 impl LineEdit {
@@ -181,7 +193,11 @@ impl LineEdit {
         match record.permits_of(self.claim) {
             None => self.action.is_new(),
             Some(permits) if permits != self.permits || self.action.is_new() => false,
-            Some(_) => self.action != EditAction::Renew || record.is_held_by(self.claim),
+            Some(_) => match self.action {
+                EditAction::Renew => record.is_held_by(self.claim),
+                EditAction::Take => !record.is_held_by(self.claim),
+                _ => true,
+            },
         }
     }
 
@@ -216,21 +232,14 @@ impl Edit {
         self.lines.iter().map(|line| line.permits).min()
     }
 
-    /// How many more permits are held afterwards, if no claim waits.
+    /// How many more permits are held or waited for afterwards, if each new claim leaves a line.
     pub fn added_permits(&self) -> i64 {
         let added = |line: &LineEdit| match line.action {
             EditAction::Join | EditAction::Try => i64::from(line.permits),
-            EditAction::Repeat | EditAction::Renew => 0,
+            EditAction::Repeat | EditAction::Take | EditAction::Renew => 0,
             EditAction::Leave => -i64::from(line.permits),
         };
         self.lines.iter().map(added).sum()
-    }
-
-    /// True if no claim waits before or after the edit.
-    pub fn needs_no_queue(&self, record: &Record) -> bool {
-        let has_new_claims = self.lines.iter().any(|line| line.action.is_new());
-        record.queue.is_empty()
-            && (!has_new_claims || self.added_permits() <= record.free_permits())
     }
 
     /// Returns the edited text of a record that is in use, and the grants to other claims. `None`
@@ -263,7 +272,8 @@ impl Edit {
             .lifetimes(&record)
             .fold(until, |until, life| until.min(now + life));
         let state = if self.pause.is_zero() { 'e' } else { 'p' };
-        record.extend_header(&mut edited, state, offset(until, base));
+        let free = record.free_permits();
+        Record::extend_header(&mut edited, state, offset(until, base), free);
         self.copy_client_lines(text, &record, &mut edited);
 
         Some(Outcome::new(edited, grants))
@@ -280,10 +290,7 @@ impl Edit {
         for line in &self.lines {
             let request = line.to_claim(self.capacity)?;
             match (line.action, record.live_hold(now, line.claim)) {
-                (EditAction::Leave, _) => {
-                    record.holds.retain(|hold| hold.claim != line.claim);
-                    record.queue.retain(|entry| entry.claim != line.claim);
-                }
+                (EditAction::Leave, _) => record.remove(line.claim),
                 (EditAction::Renew, hold) => {
                     hold?.extend_lease(now + line.terms.ttl, line.terms.lock_delay)
                 }
@@ -319,7 +326,7 @@ impl Edit {
         self.lines.iter().filter_map(lifetime).chain(pause)
     }
 
-    fn copy_client_lines(&self, old_text: &str, record: &Record, text: &mut String) {
+    pub(super) fn copy_client_lines(&self, old_text: &str, record: &Record, text: &mut String) {
         if record.is_idle() {
             return;
         }

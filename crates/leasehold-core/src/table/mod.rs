@@ -11,6 +11,7 @@
 mod edit;
 mod mixed_kinds;
 mod record;
+mod take;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -31,6 +32,7 @@ use core::time::Duration;
 
 pub use edit::{Edit, EditAction, EditState, LineEdit};
 pub use record::{HoldEntry, LeaseId, QueueEntry, Record};
+pub use take::{TAKES_MARK, all_clients_take};
 pub use text::TextError;
 
 /// The holders and waiters of all resources of one store.

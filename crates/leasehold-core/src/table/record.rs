@@ -607,7 +607,7 @@ impl QueueEntry {
             .or(self.original_request.filter(|asked| asked.capacity() == 1));
     }
 
-    fn into_hold(self, now: Instant, lease_end: Instant, token: Token) -> HoldEntry {
+    pub(super) fn into_hold(self, now: Instant, lease_end: Instant, token: Token) -> HoldEntry {
         let QueueEntry {
             claim,
             permits,

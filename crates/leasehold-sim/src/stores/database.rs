@@ -47,7 +47,7 @@ pub(super) struct Databases {
 
 #[derive(Default)]
 struct Database {
-    /// True if it acts as MySQL, and so rejects each edit that involves a waiter.
+    /// True if it acts as MySQL, whose edits grant only to their own claims.
     is_mysql: bool,
     flushes_rejections: bool,
     rows: BTreeMap<String, Row>,
@@ -134,6 +134,7 @@ impl Store for Databases {
                 database.version = database.version.max(raised);
                 Vec::new()
             }
+            Statement::Take { name, edit } => vec![database.take(name, edit, self.commit_latency)],
             single => vec![database.execute(single)],
         };
         // Each write advances the version. The response to a write waits for its commit.
@@ -247,10 +248,7 @@ impl Database {
             return self.execute(statement);
         };
 
-        let written_at = self.written_at.get(name);
-        let is_locked = written_at.is_some_and(|began| now() < *began + commit_latency)
-            || now() < self.pending.unlocked_at(name);
-        if !is_locked {
+        if !self.is_locked(name, commit_latency) {
             return self.execute(statement);
         }
 
@@ -270,6 +268,22 @@ impl Database {
             outcome: RowOutcome::Skipped,
             ..Row::default()
         }
+    }
+
+    fn is_locked(&self, name: &str, commit_latency: Duration) -> bool {
+        let written_at = self.written_at.get(name);
+        written_at.is_some_and(|began| now() < *began + commit_latency)
+            || now() < self.pending.unlocked_at(name)
+    }
+
+    /// Executes the edit if its first claim is due and the row is not locked, and otherwise reads.
+    fn take(&mut self, name: String, edit: Edit, commit_latency: Duration) -> Row {
+        let row = self.snapshot(&name);
+        let record = Record::read(&row.text, Instant::from_nanos(0), 1).unwrap_or_default();
+        if !record.is_due(edit.lines[0].claim) || self.is_locked(&name, commit_latency) {
+            return row;
+        }
+        self.execute(Statement::Edit { name, edit })
     }
 
     /// Returns the row as a statement sees it without waiting.
@@ -434,21 +448,24 @@ impl Database {
         };
         let [base, now] =
             [row.time_base?, now_us()].map(|micros| Instant::from_nanos(micros * 1000));
-        if self.is_mysql && !edit.needs_no_queue(&Record::read(&row.text, base, 1).ok()?) {
-            return None;
-        }
 
         let mut tokens = Tokens::after(self.version + TOKENS_PER_WRITE);
-        let edited = edit.apply(&row.text, base, row.token_base, now, &mut tokens)?;
+        let (text, grants) = if self.is_mysql {
+            let text = edit.apply_with_takes(&row.text, base, row.token_base, now, &mut tokens)?;
+            (text, Vec::new())
+        } else {
+            let edited = edit.apply(&row.text, base, row.token_base, now, &mut tokens)?;
+            (edited.reply, edited.grants)
+        };
         self.writes.count(true);
         self.version = tokens.last().next_multiple_of(TOKENS_PER_WRITE);
         row.version = self.version;
-        row.text = edited.reply;
+        row.text = text;
         if row.text.is_empty() {
             row.time_base = Some(now_us());
         }
 
-        for grant in edited.grants {
+        for grant in grants {
             if let LeaseSpan::FromClaim(number) = grant.bound {
                 let message = format!("g {} {} {}", grant.claim, number.0, grant.token);
                 self.notify(grant.claim.client(), message);

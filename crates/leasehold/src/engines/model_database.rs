@@ -55,6 +55,12 @@ pub enum Statement {
         #[serde(with = "SerializedEdit")]
         edit: Edit,
     },
+    /// MySQL's `take.sql`.
+    Take {
+        name: String,
+        #[serde(with = "SerializedEdit")]
+        edit: Edit,
+    },
     HandOff {
         name: String,
         claim: String,
@@ -112,12 +118,12 @@ fn serialize_lines<S: Serializer>(lines: &[LineEdit], serializer: S) -> Result<S
 }
 
 fn deserialize_lines<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Vec<LineEdit>, D::Error> {
-    use EditAction::{Join, Leave, Renew, Repeat, Try};
+    use EditAction::{Join, Leave, Renew, Repeat, Take, Try};
     type Fields = (String, String, u32, u32, [Duration; 4]);
 
     let mut lines = Vec::new();
     for (action, claim, permits, number, durations) in Vec::<Fields>::deserialize(deserializer)? {
-        let mut actions = [Join, Try, Repeat, Renew, Leave].into_iter();
+        let mut actions = [Join, Try, Repeat, Take, Renew, Leave].into_iter();
         let [ttl, lock_delay, entry_ttl, heartbeat_interval] = durations;
         lines.push(LineEdit {
             action: actions
@@ -488,8 +494,8 @@ impl RecordStore for SimulatedDatabase {
     fn properties(&self) -> StoreProperties {
         StoreProperties {
             has_cheap_conflicts: true,
-            has_costly_edits: true,
-            hands_off_mutexes: true,
+            has_costly_edits: self.notifies(),
+            hands_off_mutexes: self.notifies(),
             can_arbitrate_fallback: true,
             ..StoreProperties::new("simulated")
         }
@@ -521,9 +527,9 @@ impl RecordStore for SimulatedDatabase {
 
     fn edit_support(&self) -> EditSupport {
         if self.notifies() {
-            EditSupport::HoldersAndWaiters
+            EditSupport::Grants
         } else {
-            EditSupport::Holders
+            EditSupport::Takes
         }
     }
 
@@ -535,6 +541,16 @@ impl RecordStore for SimulatedDatabase {
     ) -> Result<Option<Write>, Error> {
         let statement = batch::Statement::edit(name, edit);
         self.batcher.execute_solo(statement, max_delay).await
+    }
+
+    async fn take(&self, name: &ResourceName, edit: &Edit) -> Result<Option<Write>, Error> {
+        let statement = Statement::Take {
+            name: name.as_str().into(),
+            edit: edit.clone(),
+        };
+        let pool = self.batcher.polling_session_for_write().await?;
+        let mut rows = self.batcher.database.query_on(*pool, statement).await?;
+        Ok(to_write(rows.remove(0)))
     }
 
     async fn hand_off(

@@ -69,6 +69,8 @@ mod mysql;
 #[cfg(feature = "_servers")]
 mod mysql_snapshots;
 #[cfg(feature = "_servers")]
+mod mysql_takes;
+#[cfg(feature = "_servers")]
 mod mysql_triggers;
 #[cfg(feature = "_servers")]
 mod mysql_versions;

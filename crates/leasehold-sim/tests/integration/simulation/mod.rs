@@ -22,6 +22,7 @@ mod planned_failover;
 mod recoveries;
 mod redis;
 mod standbys;
+mod takes;
 mod workloads;
 
 use crate::support::{

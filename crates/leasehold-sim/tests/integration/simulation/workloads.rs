@@ -37,16 +37,16 @@ use Workload::*;
 /// The holds per second that 4 and 32 clients must reach: on Redis, on a database that notifies its
 /// waiters, and on one that they poll.
 ///
-/// The overloaded semaphore has room for 50. With polling, it reaches 30 and 28.
+/// The overloaded semaphore has room for 50. With polling, it reaches 42.
 #[rustfmt::skip]
 const FLOORS: [(Workload, [[u32; 2]; 3]); 7] = [
-    (HotMutex,            [[ 38,  38], [ 32,  32], [ 26,  26]]),
+    (HotMutex,            [[ 38,  38], [ 32,  32], [ 33,  33]]),
     (Readers,             [[125, 800], [125, 920], [125, 920]]),
-    (ReadersAndWriters,   [[ 95, 210], [ 95, 220], [ 75,  55]]),
-    (FullSemaphore,       [[ 62, 460], [ 62, 490], [ 45,  75]]),
+    (ReadersAndWriters,   [[ 95, 210], [ 95, 220], [ 85,  65]]),
+    (FullSemaphore,       [[ 62, 460], [ 62, 490], [ 62, 470]]),
     (NonBlockingPermits,  [[125, 800], [125, 920], [125, 920]]),
-    (OverloadedSemaphore, [[ 35,  35], [ 35,  35], [ 22,  20]]),
-    (OverlappingSets,     [[ 34,  36], [ 28,  29], [ 25,  27]]),
+    (OverloadedSemaphore, [[ 35,  35], [ 35,  35], [ 35,  35]]),
+    (OverlappingSets,     [[ 34,  36], [ 28,  29], [ 31,  31]]),
 ];
 
 /// The stores of [`FLOORS`], without clients.

@@ -12,7 +12,7 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Error as MyError, Params, Row, Value};
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{OnceCell, mpsc, oneshot};
@@ -36,6 +36,11 @@ pub(super) struct Session {
     pub(super) has_quota: OnceCell<bool>,
     requests: mpsc::UnboundedSender<Request>,
     queries_sent: AtomicU64,
+    edits_sent: AtomicU64,
+    /// False once the server or a proxy has rejected several statements in one request.
+    has_multi_statements: Arc<AtomicBool>,
+    /// False once a poll that takes a permit has failed.
+    allows_takes: AtomicBool,
     /// When the server last responded, by a clock that counts suspend. It is in the far future while
     /// `IDLE_TIMEOUT` does not apply.
     last_used: Arc<Mutex<Instant>>,
@@ -102,20 +107,24 @@ impl Session {
     ) -> (Session, IoTask) {
         let last_used = Arc::new(Mutex::new(runtime.now()));
         let (requests, inbox) = mpsc::unbounded_channel();
+        let has_multi_statements = Arc::new(AtomicBool::new(true));
         let connection = Connection {
             conn,
             address: settings.address,
             setup_sql,
-            multi_statement: true,
+            has_multi_statements: Arc::clone(&has_multi_statements),
         };
         let io_task = connection.serve(inbox, needs_pings, Arc::clone(&last_used), runtime.clone());
 
         (
             Session {
+                allows_takes: AtomicBool::new(settings.allows_takes()),
+                has_multi_statements,
                 settings,
                 has_quota: OnceCell::new(),
                 requests,
                 queries_sent: AtomicU64::new(0),
+                edits_sent: AtomicU64::new(0),
                 last_used,
                 runtime: runtime.clone(),
             },
@@ -129,12 +138,33 @@ impl Session {
         self.runtime.now().since(*self.last_used.locked()) > IDLE_TIMEOUT - PING_INTERVAL / 3
     }
 
+    /// True if a poll can take a permit in one round trip.
+    pub(super) fn may_take(&self) -> bool {
+        self.allows_takes.load(Ordering::Relaxed)
+            && self.has_multi_statements.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of edits on this connection, including this one.
+    pub(super) fn count_edit(&self) -> u64 {
+        self.edits_sent.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    pub(super) fn stop_takes(&self) {
+        self.allows_takes.store(false, Ordering::Relaxed);
+    }
+
     pub(super) async fn run(&self, sql: &str, values: Vec<Value>) -> Result<QueryResult, Error> {
         let results = self.send(Query::Prepared(sql.to_owned(), values)).await;
         Ok(results
             .map_err(|failure| failure.error)?
             .pop()
             .unwrap_or_default())
+    }
+
+    /// Runs one statement without preparing it.
+    pub(super) async fn run_text(&self, sql: String) -> Result<QueryResult, Error> {
+        let results = self.run_script(vec![sql]).await;
+        Ok(results.map_err(|failure| failure.error)?.remove(0))
     }
 
     /// Runs statements in one round trip, and returns a result for each. Each commits by itself.
@@ -204,8 +234,7 @@ struct Connection {
     address: SocketAddr,
     /// Never executed here: errors quote it as the remedy for a missing table or privilege.
     setup_sql: String,
-    /// False once the server or a proxy has rejected several statements in one request.
-    multi_statement: bool,
+    has_multi_statements: Arc<AtomicBool>,
 }
 
 impl Connection {
@@ -334,10 +363,10 @@ impl Connection {
         results: &mut Vec<QueryResult>,
     ) -> Result<(), MyError> {
         // A lone statement, such as a poll, needs no second one to prove its result.
-        if self.multi_statement && statements.len() > 1 {
+        if self.has_multi_statements.load(Ordering::Relaxed) && statements.len() > 1 {
             match self.execute_multi_statement(statements, results).await {
                 Err(error) if results.is_empty() && errors::rejects_multi_statement(&error) => {
-                    self.multi_statement = false;
+                    self.has_multi_statements.store(false, Ordering::Relaxed);
                 }
                 outcome => return outcome,
             }

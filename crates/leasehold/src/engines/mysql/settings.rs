@@ -80,6 +80,14 @@ impl ServerSettings {
         })
     }
 
+    /// True if a poll can write without waiting for a row, and without blocking other locks.
+    pub(super) fn allows_takes(&self) -> bool {
+        self.skips_locked_rows
+            && !self.writes_lock_table
+            && !self.is_galera
+            && !products::is_distributed(&self.version)
+    }
+
     /// Returns the condition of each write. A proxy may keep a connection open when it changes its
     /// server, and a new server must first have its recovery.
     pub(super) fn may_write(&self) -> String {

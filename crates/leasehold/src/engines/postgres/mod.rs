@@ -234,7 +234,7 @@ impl RecordStore for Postgres {
     }
 
     fn edit_support(&self) -> EditSupport {
-        EditSupport::HoldersAndWaiters
+        EditSupport::Grants
     }
 
     async fn edit(

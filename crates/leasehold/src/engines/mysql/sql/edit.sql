@@ -1,5 +1,5 @@
--- Applies requests to their own lines of a record without waiters, or writes the record of a free lock.
--- The core's table/edit.rs has the rules. If the row existed, the log is the edit's number after a write, and otherwise 0.
+-- Applies requests to their own lines of a record, or writes the record of a free lock.
+-- The core's table/take.rs has the rules. If the row existed, the log is the edit's number after a write, and otherwise 0.
 --
 -- Only an INSERT can draw a version, which it does before it waits for the row. So it rejects the edit if a newer write came first.
 -- Each assignment sees the results of those before it. After the first, token_base is 0 if the lock was free.

@@ -4,7 +4,8 @@ use super::cached_record::CachedRecord;
 use super::restorable::Restorable;
 use super::uncontended::UncontendedHold;
 use super::waiter::{WaiterEvent, WaiterState};
-use leasehold_core::{Instant, PermitRequest, ResourceName};
+use leasehold_core::table::LineEdit;
+use leasehold_core::{Instant, PermitRequest, ResourceName, Token};
 
 #[derive(Debug)]
 pub(crate) struct OpenClaim {
@@ -18,6 +19,8 @@ pub(crate) struct OpenClaim {
     state: WaiterState,
     pub(crate) foreign_queue: ForeignQueue,
     known_record: Option<KnownRecord>,
+    /// The line with which a poll takes its permit, once it waits.
+    pub(crate) take: Option<LineEdit>,
     /// When its last claim request started, unless that request's outcome is unknown.
     pub(crate) requested_at: Option<Instant>,
     /// Set while its position in the queue depends on its first appended request, which may expire.
@@ -49,6 +52,15 @@ enum KnownRecord {
     Uncontended(UncontendedHold),
     /// It has seen its hold in a record that other claims have wanted too.
     Contended(Box<CachedRecord>),
+    /// A poll has taken its permit, and no reply has reported that yet.
+    Taken(TakenPermit),
+}
+
+/// A hold whose lease lasts for a full TTL from `sent_at`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TakenPermit {
+    pub(crate) token: Token,
+    pub(crate) sent_at: Instant,
 }
 
 impl OpenClaim {
@@ -67,6 +79,7 @@ impl OpenClaim {
             state: WaiterState::New,
             foreign_queue: ForeignQueue::Absent,
             known_record: None,
+            take: None,
             requested_at: None,
             first_append: None,
             lost_reply: false,
@@ -133,8 +146,23 @@ impl OpenClaim {
         }
     }
 
+    /// Leaves a taken permit in place.
     pub(crate) fn set_contended_record(&mut self, record: CachedRecord) {
-        self.known_record = Some(KnownRecord::Contended(Box::new(record)));
+        if !matches!(self.known_record, Some(KnownRecord::Taken(_))) {
+            self.known_record = Some(KnownRecord::Contended(Box::new(record)));
+        }
+    }
+
+    pub(crate) fn set_taken_permit(&mut self, permit: TakenPermit) {
+        self.known_record = Some(KnownRecord::Taken(permit));
+    }
+
+    pub(crate) fn remove_taken_permit(&mut self) -> Option<TakenPermit> {
+        let Some(KnownRecord::Taken(permit)) = self.known_record else {
+            return None;
+        };
+        self.known_record = None;
+        Some(permit)
     }
 
     pub(crate) fn take_contended_record(&mut self) -> Option<CachedRecord> {

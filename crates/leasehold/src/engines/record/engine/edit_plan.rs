@@ -11,9 +11,13 @@ use std::time::Duration;
 pub(super) fn line_of(request: &Request, capacity: u32, permits: Option<u32>) -> Option<LineEdit> {
     let wanted = request.want.permits_of(capacity);
     let mut no = request.number;
+    let is_other_kind = match capacity {
+        1 => request.want.capacity() > 1,
+        _ => request.want.is_other_kind(capacity),
+    };
 
     let action = match (request.operation, permits) {
-        (Operation::Claim(options), _) if !request.want.is_other_kind(capacity) => {
+        (Operation::Claim(options), _) if !is_other_kind => {
             no = options.no;
             match permits {
                 None if options.wait => EditAction::Join,
@@ -69,9 +73,15 @@ pub(super) fn combine(candidates: impl Iterator<Item = LineEdit>) -> Vec<LineEdi
 }
 
 /// A grant or a renewal counts only if the record that the store has returned names the claim.
-pub(super) fn reply_to(line: &LineEdit, edited: &Record, now: Instant) -> Reply {
+///
+/// `has_takes` is true if the edit was [applied with takes](leasehold_core::table::Edit::apply_with_takes).
+/// A later swap may then have granted to its waiter, which must confirm that grant.
+pub(super) fn reply_to(line: &LineEdit, edited: &Record, now: Instant, has_takes: bool) -> Reply {
+    let may_wait = has_takes && line.action != EditAction::Try;
     let mut holds = edited.holds.iter();
-    let hold = holds.find(|hold| hold.claim == line.claim && hold.state == HoldState::Live);
+    let hold = holds
+        .find(|hold| hold.claim == line.claim && hold.state == HoldState::Live)
+        .filter(|hold| !may_wait || hold.changes > 0);
     let bound = LeaseSpan::FromSend(line.terms.ttl);
 
     match (line.action, hold) {

@@ -18,11 +18,12 @@ pub(super) use admission::{entry_of, is_waiting_claim};
 
 use crate::engine::{Event, Operation, Request, Symptom};
 use crate::engines::record::claims::{Claims, RecentLocks};
-use crate::engines::record::store::{EditSupport, QueueLimit};
+use crate::engines::record::store::text::ClientLines;
+use crate::engines::record::store::{EditSupport, QueueLimit, Stored};
 use crate::runtime::{Runtime, Unpoisoned};
 use contention::{Contention, MAX_DELAY_ROUND_TRIPS};
 use leasehold_core::ResourceName;
-use leasehold_core::table::Record;
+use leasehold_core::table::{Record, all_clients_take};
 use rtt::RttEstimator;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -48,6 +49,8 @@ pub(super) struct Pacer {
     /// The locks that were found in use by another claim.
     shared_locks: Mutex<RecentLocks>,
     long_queues: Mutex<RecentLocks>,
+    /// The locks that were found in use by other clients, all of which take their permits.
+    taken_locks: Mutex<RecentLocks>,
 }
 
 /// The properties of a [`RecordStore`](super::store::RecordStore) that pacing depends on.
@@ -69,6 +72,7 @@ impl Pacer {
             contention: Contention::default(),
             shared_locks: Mutex::default(),
             long_queues: Mutex::default(),
+            taken_locks: Mutex::default(),
         }
     }
 
@@ -145,6 +149,26 @@ impl Pacer {
                 .locked()
                 .insert(name, now, RECENT_LOCK_TTL);
         }
+    }
+
+    /// Remembers whether the clients in a record can pass its lock on by takes.
+    pub(super) fn observe_clients(&self, name: &ResourceName, stored: &Stored) {
+        if self.store.edit_support != EditSupport::Takes {
+            return;
+        }
+
+        let mut taken_locks = self.taken_locks.locked();
+        if !all_clients_take(&stored.text) {
+            taken_locks.remove(name);
+        } else if ClientLines::new(&stored.text, "").count() > 1 {
+            taken_locks.insert(name, self.runtime.now(), RECENT_LOCK_TTL);
+        }
+    }
+
+    /// True if a mutex is probably contended, and open to takes.
+    pub(super) fn expects_takes(&self, name: &ResourceName) -> bool {
+        self.store.edit_support == EditSupport::Takes
+            && self.taken_locks.locked().contains(name, self.runtime.now())
     }
 
     /// True if the lock is probably free, so that a cheaper write than an edit can take it. Behind

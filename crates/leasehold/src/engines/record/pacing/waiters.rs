@@ -59,7 +59,7 @@ impl Pacer {
     }
 
     fn edits_waiters(&self, record: &Record) -> bool {
-        self.store.edit_support == EditSupport::HoldersAndWaiters && record.capacity > 1
+        self.store.edit_support == EditSupport::Grants && record.capacity > 1
     }
 
     /// True if the caller should read the record again to measure the RTT: the queue looks too full

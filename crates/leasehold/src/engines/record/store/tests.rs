@@ -5,7 +5,7 @@ use crate::engine::{ClientInfo, Context, EventSender};
 use crate::runtime::Runtime;
 use leasehold_core::ResourceName;
 use leasehold_core::table::Edit;
-use leasehold_testkit::edits::{AGE, CLIENT, EditCase, cases};
+use leasehold_testkit::edits::{AGE, CLIENT, EditCase, cases, cases_with_takes};
 use std::time::Duration;
 use tokio::sync::mpsc::unbounded_channel;
 
@@ -19,7 +19,11 @@ pub(crate) async fn assert_edits_as_the_core_does<S: RecordStore>(
     let store = open(&context).await;
     let mut executed = 0;
 
-    for (number, case) in cases(500).enumerate() {
+    let cases: Vec<EditCase> = match store.edit_support() {
+        EditSupport::Takes => cases_with_takes(800).collect(),
+        _ => cases(500).collect(),
+    };
+    for (number, case) in cases.into_iter().enumerate() {
         let name = ResourceName::new(&number.to_string()).unwrap();
         // Half of the locks have a free row at first.
         if number.is_multiple_of(2) {
@@ -45,15 +49,13 @@ pub(crate) async fn assert_edits_as_the_core_does<S: RecordStore>(
             stored.text.is_empty()
         );
 
-        let is_supported = store.edit_support() == EditSupport::HoldersAndWaiters
-            || case.edit.needs_no_queue(&case.record(version));
         if matches!(result, Write::Conflict(_)) {
             assert_eq!((stored.version, &stored.text), (version, &case.text));
-            assert!(!is_supported || case.check(version, None).is_empty());
+            assert!(case.check(version, None).is_empty());
             continue;
         }
 
-        assert!(is_supported && stored.version > version, "{case:#?}");
+        assert!(stored.version > version, "{case:#?}");
         for message in case.check(version, Some(&stored.text)) {
             if message.starts_with(&format!("g {CLIENT:016x}")) {
                 let event = Runtime::timeout(TIMEOUT, events.recv()).await.flatten();
@@ -89,7 +91,11 @@ async fn edit(store: &impl RecordStore, name: &ResourceName, edit: &Edit) -> Wri
 }
 
 /// Takes the free lock with an edit, and then moves the record's time base back.
-async fn store_record(store: &impl RecordStore, name: &ResourceName, case: &EditCase) -> u64 {
+pub(crate) async fn store_record(
+    store: &impl RecordStore,
+    name: &ResourceName,
+    case: &EditCase,
+) -> u64 {
     let first = Edit {
         new_record: case.text.clone(),
         ..case.edit.clone()

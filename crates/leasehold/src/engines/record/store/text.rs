@@ -15,14 +15,13 @@ use std::collections::BTreeMap;
 pub(crate) struct ClientLines<'a>(BTreeMap<u64, &'a str>);
 
 /// Starts the JSON of a client that edits records, and pauses edits for its swaps.
-const EDITS_MARK: &str = r#"{"edits":1,"#;
+pub(super) const EDITS_MARK: &str = r#"{"edits":1,"#;
 
 /// Starts the JSON of any other client.
-const NO_EDITS_MARK: &str = r#"{"edits":0,"#;
+pub(super) const NO_EDITS_MARK: &str = r#"{"edits":0,"#;
 
-pub(crate) fn client_line(client: u64, info: &ClientInfo, edits: bool) -> String {
+pub(crate) fn client_line(client: u64, info: &ClientInfo, mark: &str) -> String {
     let json = serde_json::to_string(info).expect("strings and a number serialize to JSON");
-    let mark = if edits { EDITS_MARK } else { NO_EDITS_MARK };
     format!("i {client:016x} {json}\n").replacen('{', mark, 1)
 }
 
@@ -76,11 +75,16 @@ impl<'a> ClientLines<'a> {
         )
     }
 
-    /// False if the record names a client whose swaps would never succeed among edits.
-    pub(crate) fn all_edit(&self, record: &Record) -> bool {
+    /// The number of clients that have a line.
+    pub(crate) fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// False if the record names a client that cannot take part in the edits that `mark` stands for.
+    pub(crate) fn all_have_mark(&self, record: &Record, mark: &str) -> bool {
         record.clients().iter().all(|client| {
             let line = self.0.get(client).and_then(|line| read_line(line));
-            line.is_some_and(|(_, json)| json.starts_with(EDITS_MARK))
+            line.is_some_and(|(_, json)| json.starts_with(mark))
         })
     }
 }
