@@ -10,7 +10,7 @@ use std::time::Duration;
 pub const CLIENT: u64 = 1;
 
 /// How long before the edit a record's time base must be.
-pub const AGE: Duration = Duration::from_secs(2 * 3600);
+pub const AGE: Duration = Duration::from_hours(2);
 
 /// The time base with which the core reads the records.
 pub const BASE: Instant = Instant::from_nanos(1 << 60);

@@ -37,7 +37,7 @@ const MIN_BACKOFF_LIMIT: Duration = Duration::from_micros(500);
 const MAX_BACKOFF_DOUBLINGS: usize = 5;
 
 /// How long a lock is remembered as shared, or as one with a long queue.
-const RECENT_LOCK_TTL: Duration = Duration::from_secs(60);
+const RECENT_LOCK_TTL: Duration = Duration::from_mins(1);
 
 /// One client's estimates of its store, and what it remembers of busy locks.
 pub(super) struct Pacer {

@@ -6,10 +6,11 @@ use crate::runtime::Runtime;
 use leasehold_core::ResourceName;
 use leasehold_core::table::Edit;
 use leasehold_testkit::edits::{AGE, CLIENT, EditCase, cases, cases_with_takes};
+use std::assert_matches;
 use std::time::Duration;
 use tokio::sync::mpsc::unbounded_channel;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(crate) async fn assert_edits_as_the_core_does<S: RecordStore>(
     open: impl AsyncFnOnce(&Context) -> S,
@@ -27,10 +28,7 @@ pub(crate) async fn assert_edits_as_the_core_does<S: RecordStore>(
         let name = ResourceName::new(&number.to_string()).unwrap();
         // Half of the locks have a free row at first.
         if number.is_multiple_of(2) {
-            assert!(matches!(
-                edit(&store, &name, &case.edit).await,
-                Write::Conflict(_)
-            ));
+            assert_matches!(edit(&store, &name, &case.edit).await, Write::Conflict(_));
         }
         let version = store_record(&store, &name, &case).await;
 
