@@ -1,7 +1,7 @@
 //! Which edits a store executes, and so which records are open to them.
 
 use super::Stored;
-use super::text::{ClientLines, EDITS_MARK, NO_EDITS_MARK};
+use super::text::{ClientLines, EDITS_MARK};
 use leasehold_core::Instant;
 use leasehold_core::table::{EditState, Record, TAKES_MARK};
 
@@ -19,7 +19,7 @@ impl EditSupport {
     /// Starts the JSON of this client's line in a record.
     pub(crate) fn mark(self) -> &'static str {
         match self {
-            EditSupport::None => NO_EDITS_MARK,
+            EditSupport::None => "{",
             EditSupport::Takes => TAKES_MARK,
             EditSupport::Grants => EDITS_MARK,
         }

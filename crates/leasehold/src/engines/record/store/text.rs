@@ -17,9 +17,6 @@ pub(crate) struct ClientLines<'a>(BTreeMap<u64, &'a str>);
 /// Starts the JSON of a client that edits records, and pauses edits for its swaps.
 pub(super) const EDITS_MARK: &str = r#"{"edits":1,"#;
 
-/// Starts the JSON of any other client.
-pub(super) const NO_EDITS_MARK: &str = r#"{"edits":0,"#;
-
 pub(crate) fn client_line(client: u64, info: &ClientInfo, mark: &str) -> String {
     let json = serde_json::to_string(info).expect("strings and a number serialize to JSON");
     format!("i {client:016x} {json}\n").replacen('{', mark, 1)
