@@ -32,7 +32,7 @@ use core::time::Duration;
 
 pub use edit::{Edit, EditAction, EditState, LineEdit};
 pub use record::{HoldEntry, LeaseId, QueueEntry, Record};
-pub use take::{TAKES_MARK, all_clients_take};
+pub use take::{MAX_TAKERS, TAKES_MARK, all_clients_take};
 pub use text::TextError;
 
 /// The holders and waiters of all resources of one store.

@@ -31,7 +31,7 @@ use core::time::Duration;
 pub const TAKES_MARK: &str = r#"{"edits":1,"takes":1,"#;
 
 /// The store scans the record several times for each line of an edit, so longer queues are swapped.
-const MAX_WAITERS: usize = 256;
+pub const MAX_TAKERS: usize = 256;
 
 /// True if each client line of a record's text has the mark.
 pub fn all_clients_take(text: &str) -> bool {
@@ -46,7 +46,7 @@ impl Record {
     /// True if edits with takes cover all that can happen to this record for some time.
     pub fn allows_takes(&self, now: Instant) -> bool {
         let mut entries = self.queue.iter();
-        self.queue.len() <= MAX_WAITERS
+        self.queue.len() <= MAX_TAKERS
             && self.holds.iter().all(|hold| hold.state == HoldState::Live)
             && entries.all(|entry| entry.permits == 1 && entry.original_request.is_none())
             && self.next_change().is_some_and(|until| now < until)

@@ -92,6 +92,18 @@ fn waiters_take_a_mutex_in_arrival_order() {
     assert!(attempts.is_sorted_by_key(|attempt| attempt.granted()));
 }
 
+/// Swaps could serve only 25 waiters at this distance.
+#[test]
+fn distant_crowd_keeps_its_place_in_the_queue() {
+    let attempts = run_checked(&hot_mutex(32, SECOND * 7)).attempts;
+
+    let waits = attempts
+        .iter()
+        .map(|it| it.granted().unwrap() - it.started.unwrap());
+    let longest = waits.max().unwrap();
+    assert!(longest < SECOND * 2, "{longest:?}");
+}
+
 #[test]
 fn dead_waiter_is_skipped_within_three_heartbeats() {
     for step in 0..4 {

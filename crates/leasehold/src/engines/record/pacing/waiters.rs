@@ -10,7 +10,7 @@ use crate::engines::record::claims::WaiterEvent;
 use crate::engines::record::store::{EditSupport, QueueLimit, Stored, text};
 use crate::runtime::Unpoisoned;
 use leasehold_core::overload::Restriction;
-use leasehold_core::table::Record;
+use leasehold_core::table::{MAX_TAKERS, Record, all_clients_take};
 
 /// More would make the record, and so each write, too large.
 const MAX_WAITERS_PER_WRITE: usize = 8;
@@ -38,7 +38,13 @@ impl Pacer {
             .store
             .queue_limit
             .len_for(self.rtt.estimate(), heartbeat);
-        if record.queue.len() < writes || !self.edits_waiters(record) {
+        if record.queue.len() < writes {
+            return writes;
+        }
+        if self.store.edit_support == EditSupport::Takes {
+            return writes.max(self.queue_limit_with_takes(record, stored, request));
+        }
+        if !self.edits_waiters(record) {
             return writes;
         }
 
@@ -56,6 +62,20 @@ impl Pacer {
         // Edits do not conflict, so the way to the store takes none of the record's time.
         let commits = QueueLimit::edits_for(self.rtt.commit_time(), heartbeat);
         (writes * per_write).max(QueueLimit::MAX_DISTANT_LEN.min(commits * per_write))
+    }
+
+    /// Takes do not conflict, so each client may have a waiter in the queue. More would only let the
+    /// tasks of one client delay all others, since they send one edit at a time.
+    fn queue_limit_with_takes(&self, record: &Record, stored: &Stored, request: &Request) -> usize {
+        if !record.allows_takes(stored.now) || !all_clients_take(&stored.text) {
+            return 0;
+        }
+
+        let heartbeat = request.terms.heartbeat_interval;
+        let commits = QueueLimit::edits_for(self.rtt.commit_time(), heartbeat);
+        // With those who stay and the latecomers, a queue can grow to twice its limit.
+        let max_len = commits.min(MAX_TAKERS / 2);
+        max_len.min(waiting_clients(record).len() + 1)
     }
 
     fn edits_waiters(&self, record: &Record) -> bool {
