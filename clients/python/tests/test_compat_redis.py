@@ -346,6 +346,29 @@ def test_unreleased_locks_whose_keys_are_deleted_need_no_descriptors(
     child.says("done")
 
 
+def test_next_holder_does_not_fail_a_release_in_flight(
+    url: str, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The next holder is granted before the thread that has sent its release continues."""
+    client = redis.Redis.from_url(url)
+    check_during_release = _grants.Grant._check_during_release
+    overtaken = []
+
+    async def overtake(grant: _grants.Grant, *arguments: Any) -> bool:
+        grant.mark_deleted()
+        overtaken.append(grant.hold.reason)
+        return await check_during_release(grant, *arguments)
+
+    monkeypatch.setattr(_grants.Grant, "_check_during_release", overtake)
+    monkeypatch.setattr(_grants, "_BRIEF_HOLD_LIMIT", LIMIT)
+
+    for _ in range(5):
+        with Lock(client, name, timeout=LIMIT):
+            pass
+
+    assert set(overtaken) == {""}
+
+
 def test_only_a_lock_with_a_timeout_outlives_its_process(
     start: Start, client: Client, name: str
 ) -> None:
