@@ -97,12 +97,16 @@ impl Update {
     }
 
     /// A claim that is about to get a reply needs no notification of its grant.
+    ///
+    /// A waiter that was turned away keeps its reply even if the other requests become an edit. The
+    /// store then makes its own grants, and this copy's tokens mean nothing.
     fn move_grants_to_replies(&mut self, requests: &[Request]) {
-        let replies = &mut self.replies;
+        let (replies, turned_away) = (&mut self.replies, &self.turned_away);
         self.grants.retain(|grant| {
             let last = requests
                 .iter()
-                .rposition(|request| request.claim == grant.claim);
+                .rposition(|request| request.claim == grant.claim)
+                .filter(|index| !turned_away.contains(index));
             match last.and_then(|index| replies.get_mut(index)) {
                 Some(RecordReply::Claim(reply @ ClaimReply::Queued(_))) => {
                     *reply = ClaimReply::Granted(*grant);
@@ -166,4 +170,44 @@ fn reply_without_write(
     } else {
         ClaimReply::Busy(blocker)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engines::record::store::{Stored, TIME_ZERO};
+    use leasehold_core::{ClaimOptions, LeaseTerms, ReqNo, ResourceName};
+    use std::assert_matches;
+    use std::time::Duration;
+
+    #[test]
+    fn waiter_that_was_turned_away_gets_no_pending_token() {
+        let [holder, waiter] = [1, 2].map(|serial| ClaimId::new(1, serial));
+        let text = format!("1 1\nh {holder} 1 7 0 9000000 0 l 0\nw {waiter} 1 1 0 6000000 0 0\n");
+        let record = Record::read(&text, TIME_ZERO, 1).unwrap();
+        let terms = LeaseTerms {
+            ttl: Duration::from_secs(30),
+            lock_delay: Duration::ZERO,
+            entry_ttl: Duration::from_secs(6),
+            heartbeat_interval: Duration::from_secs(2),
+        };
+        let heartbeat = Operation::Claim(ClaimOptions {
+            no: ReqNo(2),
+            first: false,
+            wait: true,
+            spare: 0,
+        });
+        let keep = Duration::ZERO;
+        let release = Operation::Release(ReleaseMode::Own { keep });
+        let name = ResourceName::new("a").unwrap();
+        let requests = [(waiter, heartbeat), (holder, release)]
+            .map(|(claim, operation)| Request::new(name.clone(), claim, terms, operation));
+        let cached = CachedRecord::from_reply(Stored::absent(), (TIME_ZERO, TIME_ZERO));
+
+        let update = Update::new(record, &requests, &cached, |_, _| false);
+
+        assert_eq!(update.turned_away, [0]);
+        assert_matches!(update.replies[0], RecordReply::Claim(ClaimReply::Queued(_)));
+        assert_matches!(update.grants[..], [Grant { claim, .. }] if claim == waiter);
+    }
 }
