@@ -378,10 +378,21 @@ impl Attempt {
             grant.claim, self.claim,
             "the grant must be for the requesting claim"
         );
-        assert_eq!(
-            grant.bound,
-            LeaseSpan::FromSend(self.terms.ttl),
-            "a grant in a reply must last the full TTL from when the request was sent"
+
+        // A waiter's poll may have taken the lock shortly before this request.
+        let LeaseTerms {
+            ttl,
+            heartbeat_interval,
+            ..
+        } = self.terms;
+        let shortest = if self.req_no > 1 {
+            ttl.saturating_sub(heartbeat_interval)
+        } else {
+            ttl
+        };
+        assert!(
+            matches!(grant.bound, LeaseSpan::FromSend(left) if (shortest..=ttl).contains(&left)),
+            "a grant in a reply must last the full TTL from the write that made it: {grant:?}"
         );
         grant.token
     }

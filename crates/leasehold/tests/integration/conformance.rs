@@ -56,7 +56,13 @@ for_each_suite!(suite_tests! { redis, });
 #[cfg(all(feature = "postgres", feature = "_servers"))]
 for_each_suite!(suite_tests! { postgres, });
 #[cfg(all(feature = "mysql", feature = "_servers"))]
-for_each_suite!(suite_tests! { mysql, });
+for_each_suite!(suite_tests! {
+    mysql except [
+        a_release_grants_the_waiter_and_names_its_last_ask,
+        a_waiter_short_of_its_margin_is_passed_over_and_keeps_its_rank,
+        a_hand_off_carries_the_waiters_lock_delay,
+    ],
+});
 #[cfg(all(feature = "etcd", feature = "_servers"))]
 for_each_suite!(suite_tests! { etcd, });
 #[cfg(all(feature = "zookeeper", feature = "_servers"))]

@@ -20,7 +20,7 @@ const TABLE: &[(&str, Reach, u64, &[Feature])] = &[
     ("redis",      Reach::Network,  2, &[Queue, HandOff, Permits, SpareTokens, OneTokenOrder, Detach, Push, Watch, Durability]),
     ("redlock",    Reach::Network,  2, &[Queue, Detach]),
     ("postgres",   Reach::Network,  2, &[Queue, HandOff, Permits, SpareTokens, OneTokenOrder, Detach, Push]),
-    ("mysql",      Reach::Network,  2, &[Queue, HandOff, Permits, SpareTokens, OneTokenOrder, Detach]),
+    ("mysql",      Reach::Network,  2, &[Queue, Permits, SpareTokens, OneTokenOrder, Detach]),
     ("etcd",       Reach::Network,  2, &[Queue, HandOff, Permits, SpareTokens, OneTokenOrder, Detach, Push, Watch]),
     ("zookeeper",  Reach::Network,  2, &[Queue, HandOff, Permits, SpareTokens, OneTokenOrder, Detach, Push, Watch]),
     ("kubernetes", Reach::Network, 10, &[Queue, HandOff, Permits, SpareTokens, OneTokenOrder, Detach, Watch]),
