@@ -13,10 +13,19 @@ use crate::os::procfs::{self, DAEMON_AGENT_NAME, ProcessEntry};
 use leasehold::Instant;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 /// The agent notices a client's exit within this time. What starts later may be its replacement.
 const EXIT_MARGIN: Duration = Duration::from_millis(100);
+
+/// A client may have many connections, each of which asks for surveys.
+const MIN_SURVEY_INTERVAL: Duration = Duration::from_millis(250);
+
+thread_local! {
+    /// The origins of the connected clients.
+    static ORIGINS: RefCell<Vec<Weak<Origin>>> = const { RefCell::new(Vec::new()) };
+}
 
 /// What tells a client's orphans from other processes, once that client has exited.
 pub struct Origin {
@@ -33,19 +42,37 @@ struct Survey {
 }
 
 impl Origin {
-    /// `None` unless the client is visible.
-    pub fn of(client: i32) -> Option<Origin> {
+    /// Returns the origin that all connections of a client share. `None` unless it is visible.
+    pub fn of(client: i32) -> Option<Rc<Origin>> {
         let client = ProcessEntry::read(client)?;
 
-        Some(Origin {
-            is_agents_parent: ProcessEntry::own().is_some_and(|agent| agent.parent == client.pid),
-            survey: RefCell::new(Survey::take(&client)),
-            client,
+        ORIGINS.with_borrow_mut(|origins| {
+            origins.retain(|origin| origin.strong_count() > 0);
+            let mut known = origins.iter().filter_map(Weak::upgrade);
+            if let Some(origin) = known.find(|it| it.client.start_order() == client.start_order()) {
+                origin.observe();
+                return Some(origin);
+            }
+
+            let origin = Rc::new(Origin::new(client));
+            origins.push(Rc::downgrade(&origin));
+            Some(origin)
         })
     }
 
-    /// Repeats the survey.
+    fn new(client: ProcessEntry) -> Origin {
+        Origin {
+            is_agents_parent: ProcessEntry::own().is_some_and(|agent| agent.parent == client.pid),
+            survey: RefCell::new(Survey::take(&client)),
+            client,
+        }
+    }
+
+    /// Repeats the survey, unless the last one is recent.
     pub fn observe(&self) {
+        if now().since(self.survey.borrow().began_at) < MIN_SURVEY_INTERVAL {
+            return;
+        }
         let Some(client) = self.client.refresh() else {
             return;
         };

@@ -77,7 +77,7 @@ pub struct Session {
     /// The task of the pending `credentials` request. A later request replaces it.
     refresh_task: Cell<Option<AbortHandle>>,
     /// Set if `/proc` shows the client's process.
-    origin: Option<Origin>,
+    origin: Option<Rc<Origin>>,
     /// Set if the client runs under `leasehold entrypoint`.
     subprocesses: Option<Subprocesses>,
     presence: Rc<Presence>,
@@ -149,7 +149,7 @@ impl Session {
         hello: hello::Handshake,
         outbox: Outbox,
         losses: UnboundedSender<(u64, LossReason)>,
-        origin: Option<Origin>,
+        origin: Option<Rc<Origin>>,
         subprocesses: Option<Subprocesses>,
         presence: Rc<Presence>,
     ) -> Session {
