@@ -39,6 +39,13 @@ const MAX_BACKOFF_DOUBLINGS: usize = 5;
 /// How long a lock is remembered as shared, or as one with a long queue.
 const RECENT_LOCK_TTL: Duration = Duration::from_mins(1);
 
+/// A mutex is edited only for so long after another client was seen at it.
+const CONTENDED_MUTEX_TTL: Duration = Duration::from_secs(3);
+
+/// Takes save two round trips, but cost the server twice the CPU time of swaps. So a mutex is faster
+/// with swaps if a write takes less than this.
+const MIN_ROUND_TRIP_FOR_TAKES: Duration = Duration::from_millis(2);
+
 /// One client's estimates of its store, and what it remembers of busy locks.
 pub(super) struct Pacer {
     pub(super) rtt: RttEstimator,
@@ -161,14 +168,19 @@ impl Pacer {
         if !all_clients_take(&stored.text) {
             taken_locks.remove(name);
         } else if ClientLines::new(&stored.text, "").count() > 1 {
-            taken_locks.insert(name, self.runtime.now(), RECENT_LOCK_TTL);
+            taken_locks.insert(name, self.runtime.now(), CONTENDED_MUTEX_TTL);
         }
     }
 
-    /// True if a mutex is probably contended, and open to takes.
+    /// True if a mutex is probably contended, and faster with takes.
     pub(super) fn expects_takes(&self, name: &ResourceName) -> bool {
         self.store.edit_support == EditSupport::Takes
+            && self.is_distant()
             && self.taken_locks.locked().contains(name, self.runtime.now())
+    }
+
+    pub(super) fn is_distant(&self) -> bool {
+        self.rtt.estimate() >= MIN_ROUND_TRIP_FOR_TAKES
     }
 
     /// True if the lock is probably free, so that a cheaper write than an edit can take it. Behind
