@@ -48,8 +48,8 @@ impl Origin {
 
         ORIGINS.with_borrow_mut(|origins| {
             origins.retain(|origin| origin.strong_count() > 0);
-            let mut known = origins.iter().filter_map(Weak::upgrade);
-            if let Some(origin) = known.find(|it| it.client.start_order() == client.start_order()) {
+            let is_same = |origin: &Rc<Origin>| origin.client.start_order() == client.start_order();
+            if let Some(origin) = origins.iter().filter_map(Weak::upgrade).find(is_same) {
                 origin.observe();
                 return Some(origin);
             }

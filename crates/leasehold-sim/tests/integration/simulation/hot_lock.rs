@@ -282,6 +282,16 @@ fn hand_off_in_a_record_takes_two_round_trips() {
     }
 }
 
+/// Each client comes only once, so none has met the lock before.
+#[test]
+fn polled_hand_off_takes_at_most_three_round_trips() {
+    for clients in [8, 32] {
+        let idle = idle_round_trips(&polled_sale(clients, SHORT_WORK));
+
+        assert!(idle < 3.2, "{clients}: {idle}");
+    }
+}
+
 /// A fixed lease is always renewed first, which takes a read and a swap.
 #[test]
 fn release_after_a_renewal_needs_no_read() {

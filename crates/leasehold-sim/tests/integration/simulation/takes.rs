@@ -99,7 +99,7 @@ fn distant_crowd_keeps_its_place_in_the_queue() {
 
     let waits = attempts
         .iter()
-        .map(|it| it.granted().unwrap() - it.started.unwrap());
+        .map(|attempt| attempt.granted().unwrap() - attempt.started.unwrap());
     let longest = waits.max().unwrap();
     assert!(longest < SECOND * 2, "{longest:?}");
 }
@@ -110,7 +110,9 @@ fn dead_waiter_is_skipped_within_three_heartbeats() {
         let mut scenario = hot_mutex(4, SECOND * 4);
         let history = run_checked(&scenario);
         let mut attempts = history.attempts.iter();
-        let victim = attempts.find(|it| it.started > Some(STEADY)).unwrap();
+        let victim = attempts
+            .find(|attempt| attempt.started > Some(STEADY))
+            .unwrap();
 
         // The victim has queued by then, and its turn is still to come.
         let crash = victim.started.unwrap() + ROUND_TRIP + MS * 10 * step;
@@ -252,7 +254,7 @@ fn failover_among_takes_keeps_the_lock_exclusive() {
 fn assert_polled_seeds_pass(seeds: Range<u64>) {
     let scenarios = seeds.map(|seed| CAMPAIGN.scenario(seed));
 
-    for mut scenario in scenarios.filter(|it| it.store == StoreKind::Database) {
+    for mut scenario in scenarios.filter(|scenario| scenario.store == StoreKind::Database) {
         scenario.is_polled = true;
 
         let history = run(&scenario);
