@@ -215,7 +215,8 @@ final class SessionHistory implements SessionEventListener {
   /** Hibernate also calls this for a session that was derived with this one's connection. */
   @Override
   public void jdbcPrepareStatementStart() {
-    if (nextRead instanceof String sql) {
+    String sql = nextRead;
+    if (sql != null) {
       nextRead = null;
       runCallbacks(sql);
     }
