@@ -443,3 +443,30 @@ def test_an_agent_that_is_told_to_end_keeps_the_locks_of_its_clients(
             pass
     second.terminate()
     assert second.wait(LIMIT) == 0
+
+
+def test_a_lock_waits_for_a_subprocess_of_the_clients_new_session(
+    start: Start, url: str, name: str
+) -> None:
+    child = start(f"""
+        import subprocess
+        with locks.lock("{name}:setup"): pass
+        os.setpgid(0, os.getpgid(os.getppid()))  # a group's leader cannot start a session
+        os.setsid()
+        async def main():
+            async with locks.lock("{name}", ttl=600):  # on a new connection
+                say(subprocess.Popen(["sleep", "60"], stdout=subprocess.DEVNULL).pid)
+                await asyncio.sleep(60)
+        asyncio.run(main())
+    """)
+    leftover = int(child.line())
+    child.kill()
+
+    with leasehold_lock.connect(url) as locks:
+        try:
+            with pytest.raises(leasehold_lock.Busy), locks.lock(name, timeout=1):
+                pass
+        finally:
+            os.kill(leftover, signal.SIGKILL)
+        with locks.lock(name, timeout=LIMIT):
+            pass

@@ -48,7 +48,7 @@ impl Origin {
 
         ORIGINS.with_borrow_mut(|origins| {
             origins.retain(|origin| origin.strong_count() > 0);
-            let is_same = |origin: &Rc<Origin>| origin.client.start_order() == client.start_order();
+            let is_same = |origin: &Rc<Origin>| origin.describes(&client);
             if let Some(origin) = origins.iter().filter_map(Weak::upgrade).find(is_same) {
                 origin.observe();
                 return Some(origin);
@@ -66,6 +66,13 @@ impl Origin {
             survey: RefCell::new(Survey::take(&client)),
             client,
         }
+    }
+
+    /// A client that has left its session or its group since then has other orphans.
+    fn describes(&self, client: &ProcessEntry) -> bool {
+        self.client.start_order() == client.start_order()
+            && self.client.session == client.session
+            && self.client.group == client.group
     }
 
     /// Repeats the survey, unless the last one is recent.
