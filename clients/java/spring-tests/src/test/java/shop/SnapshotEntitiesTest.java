@@ -16,6 +16,9 @@ import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
 import javax.sql.DataSource;
 import org.hibernate.Session;
+import org.hibernate.SessionFactory;
+import org.hibernate.StatelessSession;
+import org.hibernate.jdbc.Work;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Tag;
@@ -119,6 +122,28 @@ class SnapshotEntitiesTest {
         };
 
     assertThatThrownBy(() -> afterLoad(read)).hasMessageContaining("REPEATABLE READ");
+  }
+
+  @Test
+  void aSessionInsideDoWorkCannotReadTheOldSnapshot() {
+    SessionFactory factory = app.bean(EntityManagerFactory.class).unwrap(SessionFactory.class);
+    List<Work> reads =
+        List.of(
+            connection -> {
+              try (Session other = factory.withOptions().connection(connection).openSession()) {
+                other.createQuery("select max(stock) from shelf", Long.class).getSingleResult();
+              }
+            },
+            connection -> {
+              try (StatelessSession other = factory.openStatelessSession(connection)) {
+                other.get(Shelf.class, 1L);
+              }
+            });
+
+    for (Work read : reads) {
+      assertThatThrownBy(() -> afterLoad(_ -> entities.unwrap(Session.class).doWork(read)))
+          .hasMessageContaining("REPEATABLE READ");
+    }
   }
 
   @Test

@@ -205,11 +205,25 @@ final class SessionHistory implements SessionEventListener {
       return;
     }
 
-    if (text.writes().isEmpty()) {
+    if (text.writes().isEmpty() && !isInsideDoWork()) {
       nextRead = sql;
     } else {
       runCallbacks(sql);
     }
+  }
+
+  /**
+   * A session that is opened on the connection of {@code Session.doWork} reads the transaction's
+   * snapshot, but notifies none of this session's listeners. Hibernate has no event for that call.
+   */
+  private static boolean isInsideDoWork() {
+    return StackWalker.getInstance().walk(frames -> frames.anyMatch(SessionHistory::isDoWork));
+  }
+
+  /** {@code doReturningWork} also calls a method of this name. */
+  private static boolean isDoWork(StackWalker.StackFrame frame) {
+    return frame.getClassName().startsWith("org.hibernate.")
+        && frame.getMethodName().equals("doWork");
   }
 
   /** Hibernate also calls this for a session that was derived with this one's connection. */
