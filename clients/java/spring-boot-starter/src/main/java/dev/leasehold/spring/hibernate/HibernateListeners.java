@@ -25,6 +25,7 @@ import org.hibernate.event.spi.PreUpdateEvent;
 import org.hibernate.event.spi.PreUpdateEventListener;
 import org.hibernate.persister.entity.EntityPersister;
 import org.hibernate.resource.jdbc.spi.StatementInspector;
+import org.jspecify.annotations.Nullable;
 
 /** Passes Hibernate's statements and events on to each session's {@link SessionHistory}. */
 final class HibernateListeners {
@@ -52,17 +53,16 @@ final class HibernateListeners {
   }
 
   /** Hibernate has no event for a query or a bulk update, and only one statement inspector. */
-  private static void watchStatements(SessionFactoryImplementor factory) {
+  static void watchStatements(SessionFactoryImplementor factory) {
     if (!(factory.getSessionFactoryOptions() instanceof SessionFactoryOptionsBuilder options)) {
       throw new IncompatibleClassChangeError(
           "the factory has no " + SessionFactoryOptionsBuilder.class);
     }
 
     StatementInspector configured = options.getStatementInspector();
-    options.applyStatementInspector(sql -> {
-      Internals.attempt(() -> SessionHistory.noteStatement(sql));
-      return configured == null ? sql : configured.inspect(sql);
-    });
+    if (!(configured instanceof Inspector)) {
+      options.applyStatementInspector(new Inspector(configured));
+    }
   }
 
   /** Wraps Hibernate's listeners, so that no {@code @PostLoad} method runs for a copy. */
@@ -123,6 +123,14 @@ final class HibernateListeners {
   private static void noteCollectionWrite(AbstractCollectionEvent event) {
     for (SessionHistory history : SessionHistory.managing(event.getAffectedOwnerOrNull())) {
       history.noteCollectionWrite(event.getAffectedOwnerOrNull(), event.getCollection());
+    }
+  }
+
+  private record Inspector(@Nullable StatementInspector configured) implements StatementInspector {
+    @Override
+    public String inspect(String sql) {
+      Internals.attempt(() -> SessionHistory.noteStatement(sql));
+      return configured == null ? sql : configured.inspect(sql);
     }
   }
 
