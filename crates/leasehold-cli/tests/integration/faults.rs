@@ -236,7 +236,10 @@ fn command_survives_outage_of_half_ttl_minus_grace() {
 
         let started = Instant::now();
         server.freeze();
-        wait_for_file(&dir.path("term"));
+        // After a stall, the kill can come before the trap has run.
+        wait_for("the termination", || {
+            (dir.path("term").exists() || run.has_exited()).then_some(())
+        });
 
         assert!(
             started.elapsed() >= outage,
