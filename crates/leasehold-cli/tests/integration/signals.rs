@@ -207,3 +207,23 @@ fn cancelled_github_step_signals_command_and_releases_lock() {
     assert!(dir.path("term").exists());
     assert_eq!(dir.output(&["list", "--json"]).stdout, b"[]\n");
 }
+
+/// The idle processes make each walk of the tree so slow that the trap runs during it.
+#[test]
+#[cfg(target_os = "linux")]
+fn termination_spares_commands_that_a_trap_starts() {
+    let dir = TestDir::new();
+    let leftover = "
+        (trap '' TERM; for _ in $(seq 200); do flock -s gate true & done; touch idle; wait) &
+        until [ -e idle ]; do sleep 0.05; done
+        trap 'sleep 0.5 && touch cleaned; flock -u 9; exit' TERM
+        sleep 300 & touch up; wait";
+    std::fs::write(dir.path("leftover"), leftover).unwrap();
+    let script = "exec 9>gate; flock 9; sh leftover & until [ -e up ]; do sleep 0.05; done";
+    let options = ["run", "a", "--ttl", "2m", "--grace", "30s"];
+
+    let run = dir.output(&[&options[..], &["--", "sh", "-c", script]].concat());
+
+    assert_eq!(run.status.code(), Some(0), "{run:?}");
+    assert!(dir.path("cleaned").exists(), "{run:?}");
+}

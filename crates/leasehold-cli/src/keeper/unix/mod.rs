@@ -403,7 +403,7 @@ impl Keeper {
     }
 
     fn signal_tree(&self, signal: Signal) {
-        tree::signal_all(getpid(), signal, &HashSet::new());
+        tree::signal_all(getpid(), signal);
         self.target.signal(signal);
     }
 

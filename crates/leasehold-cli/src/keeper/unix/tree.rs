@@ -35,41 +35,18 @@ pub struct SignalCount {
     pub unkillable: usize,
 }
 
-/// A tree that ignores a signal may fork faster than it can be walked. Without this limit, the
-/// keeper would keep sending SIGTERM past the deadline, and never get to the kill.
-const MAX_WALKS: usize = 3;
+/// Sends a signal that a process may handle once to each descendant of `root`, parents first.
+///
+/// It finds all of them before it signals the first, or it would also terminate the commands that a
+/// handler starts to clean up. So it misses a process that is forked meanwhile.
+pub fn signal_all(root: Pid, signal: Signal) {
+    let mut found = Vec::new();
+    walk_until_stable(root, &HashSet::new(), &mut |pid| found.push(pid));
 
-/// Sends `signal` once to each descendant of `root`, parents first. Skips `spared` children of
-/// `root`, and their descendants. May miss the newest processes of a tree that keeps forking.
-pub fn signal_all(root: Pid, signal: Signal, spared: &HashSet<Pid>) -> SignalCount {
-    let mut count = SignalCount::default();
-    let mut seen = spared.clone();
-
-    for _ in 0..MAX_WALKS {
-        let seen_before = seen.len();
-        walk(
-            root,
-            &mut seen,
-            spared,
-            &mut |pid| match kill_process(pid, signal) {
-                Ok(()) => {
-                    count.signalled += 1;
-                    if signal == Signal::KILL {
-                        // A killed process must be scheduled once more to exit, even on a busy machine.
-                        os::raise_priority(Some(pid));
-                    }
-                }
-                Err(Errno::PERM) => count.unkillable += 1,
-                Err(_) => {}
-            },
-        );
-
-        if seen.len() == seen_before {
-            break;
-        }
+    for pid in found {
+        // The process may have exited, or belong to another user.
+        let _ = kill_process(pid, signal);
     }
-
-    count
 }
 
 /// Kills every descendant of `root` in three passes. The first kills all that it finds. The second
@@ -79,9 +56,28 @@ pub fn signal_all(root: Pid, signal: Signal, spared: &HashSet<Pid>) -> SignalCou
 /// The caller reaps its children and repeats this until none is left.
 pub fn kill_all(root: Pid, spared: &HashSet<Pid>) -> SignalCount {
     // Most trees do not fork meanwhile, and stopping first would cost each process a time slice.
-    signal_all(root, Signal::KILL, spared);
-    signal_all(root, Signal::STOP, spared);
-    signal_all(root, Signal::KILL, spared)
+    signal_when_found(root, Signal::KILL, spared);
+    signal_when_found(root, Signal::STOP, spared);
+    signal_when_found(root, Signal::KILL, spared)
+}
+
+/// Signals each descendant before it searches that one's children, which outruns most forks.
+fn signal_when_found(root: Pid, signal: Signal, spared: &HashSet<Pid>) -> SignalCount {
+    let mut count = SignalCount::default();
+
+    walk_until_stable(root, spared, &mut |pid| match kill_process(pid, signal) {
+        Ok(()) => {
+            count.signalled += 1;
+            if signal == Signal::KILL {
+                // A killed process must be scheduled once more to exit, even on a busy machine.
+                os::raise_priority(Some(pid));
+            }
+        }
+        Err(Errno::PERM) => count.unkillable += 1,
+        Err(_) => {}
+    });
+
+    count
 }
 
 /// Returns the names of the descendants of `root`, except for zombies.
@@ -188,6 +184,24 @@ pub fn started_from_outside() -> Vec<Pid> {
         .filter_map(|entry| parse_pid(entry.file_name().to_str()?))
         .filter(|pid| !pid.is_init() && parent_of(*pid).is_none())
         .collect()
+}
+
+/// A tree may fork faster than it can be walked. Without this limit, the keeper would keep searching
+/// past the deadline, and never get to the kill.
+const MAX_WALKS: usize = 3;
+
+/// Visits each descendant of `root` once, parents first. Skips `spared` children of `root`, and their
+/// descendants. May miss the newest processes of a tree that keeps forking.
+fn walk_until_stable(root: Pid, spared: &HashSet<Pid>, visit: &mut impl FnMut(Pid)) {
+    let mut seen = spared.clone();
+
+    for _ in 0..MAX_WALKS {
+        let seen_before = seen.len();
+        walk(root, &mut seen, spared, visit);
+        if seen.len() == seen_before {
+            break;
+        }
+    }
 }
 
 fn walk(root: Pid, seen: &mut HashSet<Pid>, spared: &HashSet<Pid>, visit: &mut impl FnMut(Pid)) {
