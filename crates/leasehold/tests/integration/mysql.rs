@@ -19,8 +19,15 @@ fn app_url(server: &MysqlServer) -> String {
     server.url("app")
 }
 
+/// Oracle's server offers TLS, which would hide the statements from a proxy.
+const WITHOUT_TLS: &str = "?ssl-mode=DISABLED";
+
+fn url_without_tls(server: &MysqlServer) -> String {
+    app_url(server) + WITHOUT_TLS
+}
+
 fn proxy_url(proxy: &Proxy) -> String {
-    format!("mysql://root@127.0.0.1:{}/app", proxy.port())
+    format!("mysql://root@127.0.0.1:{}/app{WITHOUT_TLS}", proxy.port())
 }
 
 #[tokio::test]
@@ -130,7 +137,7 @@ fn killed_connections_keep_exclusion_and_leak_no_lock() {
     });
 }
 
-scenarios::connection_fault_tests!(start_server, app_url);
+scenarios::connection_fault_tests!(start_server, url_without_tls);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_connects_although_a_sweep_deletes_its_test_row() {
