@@ -441,7 +441,9 @@ async fn closed_clients_leave_no_aborted_connection() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn standby_sends_at_most_six_statements_per_second() {
     let server = start_server();
-    let holder = Client::connect(&app_url(&server)).await.unwrap();
+    // The server's counter would include the holder's check for a failover.
+    let holder_url = app_url(&server) + "?recovery=off";
+    let holder = Client::connect(&holder_url).await.unwrap();
     let standby = Client::connect(&app_url(&server)).await.unwrap();
     let lock = holder.mutex("a").unwrap().ttl(Duration::from_mins(10));
     let held = lock.acquire().await.unwrap();
