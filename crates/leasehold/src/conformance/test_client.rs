@@ -379,13 +379,14 @@ impl Attempt {
             "the grant must be for the requesting claim"
         );
 
-        // A waiter's poll may have taken the lock shortly before this request.
+        // Without hand-offs, a waiter's poll may have taken the lock shortly before this request.
+        let may_have_polled = self.req_no > 1 && !self.engine.capabilities().hand_off;
         let LeaseTerms {
             ttl,
             heartbeat_interval,
             ..
         } = self.terms;
-        let shortest = if self.req_no > 1 {
+        let shortest = if may_have_polled {
             ttl.saturating_sub(heartbeat_interval)
         } else {
             ttl
