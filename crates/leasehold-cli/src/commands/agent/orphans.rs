@@ -241,3 +241,32 @@ impl Orphans<'_> {
         is_no_replacement && self.origin.is_known_reaper(parent)
     }
 }
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    /// Returns when the newest survey began, after a request for one.
+    fn observe_after_survey_at(began_at: Instant) -> Instant {
+        let origin = Origin::new(ProcessEntry::own().unwrap());
+        origin.survey.borrow_mut().began_at = began_at;
+
+        origin.observe();
+        origin.survey.borrow().began_at
+    }
+
+    #[test]
+    fn recent_survey_is_not_repeated() {
+        // This one stays recent however long the machine stalls.
+        let recent = now() + Duration::from_hours(1);
+
+        assert_eq!(observe_after_survey_at(recent), recent);
+    }
+
+    #[test]
+    fn old_survey_is_repeated() {
+        let old = now().before(MIN_SURVEY_INTERVAL);
+
+        assert!(observe_after_survey_at(old) > old);
+    }
+}
