@@ -19,6 +19,9 @@ const ARCHES: [(&str, &str); 2] = [("x86_64", "amd64"), ARM64];
 
 pub const ARM64: (&str, &str) = ("aarch64", "arm64");
 
+/// The variable in which the long tests get the path of an optimized binary.
+pub const SHIPPED_VARIABLE: &str = "LEASEHOLD_SHIPPED_PROGRAM";
+
 const MAX_BINARY_BYTES: u64 = 25_000_000;
 
 /// The file with the dependencies' licences. A wheel includes the copy next to its binary.
@@ -140,6 +143,18 @@ fn binary_path(root: &Path, arch: &str) -> PathBuf {
     tree::target(root)
         .join(musl_target(arch))
         .join("dist/leasehold")
+}
+
+/// Returns the optimized binary for the long tests: the one that [`SHIPPED_VARIABLE`] names, or else
+/// that of a release, for this machine.
+///
+/// # Errors
+/// Fails if the build fails or the binary is too large.
+pub fn shipped_binary(root: &Path) -> io::Result<PathBuf> {
+    match env::var_os(SHIPPED_VARIABLE) {
+        Some(given) => fs::canonicalize(given),
+        None => build(root, env::consts::ARCH),
+    }
 }
 
 /// Builds the static Linux binary for an architecture, and returns its path.

@@ -110,10 +110,7 @@ impl GroupRun<'_> {
                 .current_dir(root.join("clients").join(client.folder));
             command.envs(test_env(root));
             if self.group.extra_binary == Some(ExtraBinary::Shipped) {
-                command.env(
-                    "LEASEHOLD_SHIPPED_PROGRAM",
-                    dist::build(root, env::consts::ARCH)?,
-                );
+                command.env(dist::SHIPPED_VARIABLE, dist::shipped_binary(root)?);
             }
             command.env(
                 "MAVEN_OPTS",

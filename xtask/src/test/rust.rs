@@ -7,7 +7,7 @@ use super::report::Counts;
 use super::runner::GroupRun;
 use super::selection::Selection;
 use super::{core_count, failures, last_release, libtest};
-use crate::{cargo, processes, tools};
+use crate::{cargo, dist, processes, tools};
 use leasehold_testkit::skip;
 use std::process::Command;
 use std::{env, io};
@@ -186,10 +186,7 @@ impl GroupRun<'_> {
             );
         }
         if self.setup.long && self.group.extra_binary == Some(ExtraBinary::Shipped) {
-            command.env(
-                "LEASEHOLD_SHIPPED_PROGRAM",
-                crate::dist::build(root, env::consts::ARCH)?,
-            );
+            command.env(dist::SHIPPED_VARIABLE, dist::shipped_binary(root)?);
         }
         if self.setup.long {
             command.env("LEASEHOLD_FAULT_RUNS", LONG_FAULT_RUNS);
