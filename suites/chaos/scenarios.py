@@ -346,12 +346,13 @@ def reservation_with_lag(stage: Stage, outcome: str) -> None:
     links = between(["s1"], store.peers("s1"))
     command = ["acquire", "{b}order", "--url", url, "--ttl", "5m", "--wait", "30s"]
 
-    # The replicas lag for a second, unless the reservation is made before that.
+    # The replicas lag for a second, unless the reservation is made before that. The control's
+    # reservation needs no replica, so they lag however long it takes.
     network.drop(links)
     with ThreadPoolExecutor(1) as pool:
         reservation = pool.submit(sh, os.environ["LEASEHOLD_PROGRAM"], *command)
         time.sleep(1)
-        if not reservation.done():
+        if outcome != "control" and not reservation.done():
             network.heal()
         reservation.result()
     network.drop(links)
