@@ -398,9 +398,11 @@ def test_node_undoes_no_statement_that_is_sent_during_a_fence(
     command: list[str], bank: Bank, url: str
 ) -> None:
     with closing(Teller(command, url)) as teller:
-        for balance in 50, 0:
+        # The first round creates the fence's row. How the statements interleave varies.
+        for _ in range(15):
+            bank.query("UPDATE account SET balance = 100")
             assert teller.play("interleaved") == "done", teller.detail
-            assert bank.balance() == balance
+            assert bank.balance() == 50
 
 
 @pytest.mark.parametrize(
