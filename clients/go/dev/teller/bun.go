@@ -25,7 +25,9 @@ func openBun(s server) layer {
 		return bunLayer{bun.NewDB(must(sql.Open(s.driver, s.source)), mysqldialect.New()), s.database}
 	}
 
-	pool := sql.OpenDB(pgdriver.NewConnector(pgdriver.WithDSN(s.source)))
+	// Bun's driver rejects any other encoding, and does not ask for this one by itself.
+	utf8 := pgdriver.WithConnParams(map[string]any{"client_encoding": "UTF8"})
+	pool := sql.OpenDB(pgdriver.NewConnector(pgdriver.WithDSN(s.source), utf8))
 	return bunLayer{bun.NewDB(pool, pgdialect.New()), s.database}
 }
 
