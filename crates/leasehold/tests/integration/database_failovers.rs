@@ -561,3 +561,23 @@ async fn mysql_user_with_a_quota_pings_instead() {
 
     assert_eq!(count("Handler_read_key"), reads);
 }
+
+/// Such a server rejects the question for a quota with the code of a read-only server.
+#[tokio::test]
+async fn holder_stays_connected_to_mariadb_without_accounts() {
+    let database = Database::mysql_with(&["--skip-grant-tables"]);
+    let client = connect(&database.url()).await;
+    let sessions =
+        || database.query("SELECT id FROM information_schema.processlist WHERE db = 'app'");
+    let first = sessions().remove(0);
+    let has_asked = async || {
+        let status = database.query("SHOW GLOBAL STATUS LIKE 'Com_show_create_user'");
+        !status[0].ends_with("\t0")
+    };
+
+    let _guard = client.mutex("a").unwrap().ttl(TTL).acquire().await.unwrap();
+    until("no question for a quota", has_asked).await;
+    sleep(Duration::from_secs(1)).await;
+
+    assert!(sessions().contains(&first));
+}

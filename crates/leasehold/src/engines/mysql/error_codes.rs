@@ -12,7 +12,12 @@ const GALERA_NOT_READY: u16 = 1047;
 
 /// The codes for a write to a server that has become a replica. 1048 comes from our writes, which
 /// check this too, because the server itself lets administrators write.
-const READ_ONLY: [u16; 6] = [1036, 1048, 1290, 1792, 1836, 1874];
+const READ_ONLY: [u16; 6] = [1036, 1048, FORBIDDEN_BY_OPTION, 1792, 1836, 1874];
+
+/// The message names the option of the server, which is usually `--read-only`.
+const FORBIDDEN_BY_OPTION: u16 = 1290;
+
+const MISSING_PRIVILEGE: u16 = 1227;
 
 /// The server has lost a prepared statement, as a proxy may.
 const LOST_STATEMENT: u16 = 1243;
@@ -37,17 +42,18 @@ pub(super) const TOO_LARGE_MESSAGE: &str =
     "the server's max_allowed_packet is too small for this lock's record: raise it";
 
 /// Returns the code by which to judge a server's error.
-///
-/// Group Replication aborts a commit that is in the way of a replicated write, and reports that as
-/// a failed commit. Only the first number in the message, in any language, shows the rollback.
 pub(super) fn effective_code(code: u16, message: &str) -> u16 {
     let mut numbers = message.split(|c: char| !c.is_ascii_digit());
     let engine_code = numbers.find(|number| !number.is_empty());
 
-    if code == COMMIT_FAILED && engine_code == Some(ENGINE_DEADLOCK) {
-        DEADLOCK
-    } else {
-        code
+    match code {
+        // Group Replication aborts a commit that is in the way of a replicated write, and reports
+        // that as a failed commit. Only the first number in the message, in any language, shows
+        // the rollback.
+        COMMIT_FAILED if engine_code == Some(ENGINE_DEADLOCK) => DEADLOCK,
+        // A server without accounts rejects the statements about them, but it accepts writes.
+        FORBIDDEN_BY_OPTION if message.contains("--skip-grant-tables") => MISSING_PRIVILEGE,
+        _ => code,
     }
 }
 
@@ -60,7 +66,7 @@ pub(super) fn statement_error(code: u16, setup_sql: &str) -> Error {
 
     match code {
         // Permanent errors, which a person must fix.
-        1044 | 1045 | 1142 | 1143 | 1227 => {
+        1044 | 1045 | 1142 | 1143 | MISSING_PRIVILEGE => {
             // Without a privilege on the table, the server does not reveal whether it exists.
             Error::permission("the user lacks a privilege").with_fix_sql(setup_sql)
         }
@@ -302,6 +308,18 @@ mod tests {
         ] {
             assert_eq!(reaction(message), Reaction::UncertainOutage, "{message}");
         }
+    }
+
+    #[test]
+    fn only_a_read_only_option_ends_the_connection() {
+        let reconnects = |option| {
+            let message = format!("The server is running with the {option} option");
+            needs_reconnect(effective_code(FORBIDDEN_BY_OPTION, &message))
+        };
+
+        assert!(reconnects("--read-only"));
+        assert!(reconnects("--super-read-only"));
+        assert!(!reconnects("--skip-grant-tables"));
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub(super) fn needs_reconnect(error: &MyError) -> bool {
     let MyError::Server(server) = error else {
         return true;
     };
-    error_codes::needs_reconnect(server.code)
+    error_codes::needs_reconnect(error_codes::effective_code(server.code, &server.message))
 }
 
 /// True if the server treated several statements in one request as a syntax error, or has that
