@@ -57,7 +57,7 @@ def checker_of(url_of: Callable[[str], str]) -> Iterator[CheckerOf]:
             shop = Shop(url_of(name), has_snapshot_isolation=bool(setting))
             stack.enter_context(closing(shop))
             if setting and not shop.session_setup:
-                pytest.skip("only MariaDB has innodb_snapshot_isolation")
+                pytest.skip("the server lacks innodb_snapshot_isolation")
 
             locks = stack.enter_context(leasehold_lock.connect("memory:"))
             return Checker(stack.enter_context(closing(layer(shop))), locks, fencing)

@@ -9,6 +9,7 @@ use crate::docs::{self, Check};
 use crate::processes::{self, LeakedProcess, Outcome};
 use crate::tools::{self, Tool, Toolbox};
 use crate::tree;
+use leasehold_testkit::skip::SERVER_LACKS;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::process::Command;
@@ -214,16 +215,12 @@ impl GroupRun<'_> {
         }
     }
 
-    /// Reports a test that did not run. In CI, every test must run.
+    /// Reports a test that did not run. In CI, every test must run unless its server lacks a feature:
+    /// no installation can help then, and a group on another server runs it.
     pub(super) fn skip(&mut self, test: &str, reason: &str) {
-        if is_ci() {
+        if is_ci() && !reason.starts_with(SERVER_LACKS) {
             return self.fail(&format!("{test} was skipped, which fails in CI: {reason}"));
         }
-        self.count_skip(test, reason);
-    }
-
-    /// Like [`GroupRun::skip`], but also passes in CI.
-    pub(super) fn count_skip(&mut self, test: &str, reason: &str) {
         self.result.counts.skipped += 1;
         self.note(&format!("{test} was skipped: {reason}"));
     }

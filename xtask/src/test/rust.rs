@@ -8,7 +8,6 @@ use super::runner::GroupRun;
 use super::selection::Selection;
 use super::{core_count, failures, last_release, libtest};
 use crate::{cargo, dist, processes, tools};
-use leasehold_testkit::skip;
 use std::process::Command;
 use std::{env, io};
 
@@ -107,12 +106,7 @@ impl GroupRun<'_> {
         self.result.counts.passed -= counts.passed.min(skips.len() as u64);
         self.skip_for_missing_tools(lacked_tool.len() as u64);
         for (test, reason) in skips {
-            // No installation can help, and a group on another server runs this test.
-            if reason.starts_with(skip::SERVER_LACKS) {
-                self.count_skip(test, reason);
-            } else {
-                self.skip(test, reason);
-            }
+            self.skip(test, reason);
         }
 
         // The harness captures neither the output of a test's child processes, nor that of a crash.

@@ -268,7 +268,7 @@ def python_transaction(
         cursor.execute(f"SET innodb_snapshot_isolation = {snapshot_isolation}")
     elif snapshot_isolation == "ON":
         connection.close()
-        pytest.skip("only MariaDB has innodb_snapshot_isolation")
+        pytest.skip("the server lacks innodb_snapshot_isolation")
 
     engine = create_engine("mysql+pymysql://", creator=lambda: connection, poolclass=StaticPool)
     with closing(connection), Session(engine, expire_on_commit=False) as session:
@@ -343,7 +343,7 @@ PREPARING_LAYERS = ("drivers/mysql2-prepared", "libraries/prisma", "implicit")
 def snapshot_isolation(bank: Bank, value: str) -> Iterator[None]:
     if not bank.query("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'"):
         if value == "ON":
-            pytest.skip("only MariaDB has innodb_snapshot_isolation")
+            pytest.skip("the server lacks innodb_snapshot_isolation")
         yield
         return
 
