@@ -89,12 +89,13 @@ class Application:
         return self
 
     def __exit__(self, *_: object) -> None:
-        if self._is_async:
-            self.call(self.client.aclose)
-        self.call(self.client.connection_pool.disconnect)
-        self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join()
-        self._loop.close()
+        try:
+            # redis-py 4 has no `aclose`.
+            self.call(self.client.connection_pool.disconnect)
+        finally:
+            self._loop.call_soon_threadsafe(self._loop.stop)
+            self._thread.join()
+            self._loop.close()
 
     def lock(self, name: object, **options: Any) -> Any:
         return self.call(self.client.lock, name, **{"lock_class": self.lock_class, **options})
