@@ -240,7 +240,7 @@ final class Observer {
     }
     if (!joined.hasUsedTable) {
       // On PostgreSQL, the comparison of entities with their rows is a first statement.
-      boolean isCompared = hasEntities && !program.server().isMariadb();
+      boolean isCompared = comparesEntities(step, hasEntities) && !program.server().isMariadb();
       joined.hasUsedTable = isCompared;
       joined.hasSnapshotOfFence |= isCompared;
       return body;
@@ -260,11 +260,15 @@ final class Observer {
 
   /** The comparison of entities with their rows follows the fence's write. */
   private void afterFence(Step.Lock step, long account, boolean hasEntities, Runnable body) {
-    if (hasEntities || step.argument() != Argument.ONLY_ID) {
+    if (comparesEntities(step, hasEntities)) {
       noteSnapshotOfFence();
     }
     noteFence(account);
     body.run();
+  }
+
+  private static boolean comparesEntities(Step.Lock step, boolean hasEntities) {
+    return hasEntities || step.argument() != Argument.ONLY_ID;
   }
 
   private void noteIf(boolean isMet, Limit limit) {
