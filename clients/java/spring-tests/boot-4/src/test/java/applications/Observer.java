@@ -19,7 +19,7 @@ final class Observer {
   /** The accounts that the program has written without their lock, which no lock can make right. */
   final Set<Long> writtenWithoutLock = new HashSet<>();
 
-  /** Whether a lock was taken while the session may have lacked another connection's commit. */
+  /** Whether a lock has replaced cached data that lacks another connection's commit. */
   boolean hadOutdatedData;
 
   private final Program program;
@@ -33,6 +33,9 @@ final class Observer {
   private boolean hasUsedSharedAccount;
   private boolean hasOtherCommitted;
   private boolean hasFilteredOrBulkUpdated;
+
+  /** Whether a lock has cleared the shared account from the cache of MyBatis. */
+  private boolean hasClearedSharedAccount;
 
   private record Held(long account, boolean isByHand) {}
 
@@ -170,6 +173,7 @@ final class Observer {
 
   void noteOtherCommit() {
     hasOtherCommitted = true;
+    hadOutdatedData |= hasClearedSharedAccount;
     noteLaterCommit();
   }
 
@@ -215,6 +219,7 @@ final class Observer {
     boolean mayLackCommit =
         currentSession().mayLackInnerCommit() || (hasUsedSharedAccount && hasOtherCommitted);
     hadOutdatedData |= (hasEntities || hasMybatisCache) && mayLackCommit;
+    hasClearedSharedAccount |= hasMybatisCache && hasUsedSharedAccount;
 
     if (hasEntities && hasFilteredOrBulkUpdated) {
       limits.add(Limit.FILTERED_OR_BULK_UPDATED_SESSION);
