@@ -4,7 +4,9 @@ use super::unattended::Leaving;
 use crate::engine::{AdoptedHold, EventSender, Operation, Request};
 use crate::engines::redis::transport::recovery::Run;
 use crate::runtime::Unpoisoned;
-use leasehold_core::{ClaimId, Instant, PermitRequest, ReleaseMode, ReqNo, ResourceName, Token};
+use leasehold_core::{
+    ClaimId, Confirmation, Instant, PermitRequest, ReleaseMode, ReqNo, ResourceName, Token,
+};
 use leasehold_wire::recovery::{MIN_COUNTER, Restore, RestoreKind};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
@@ -140,6 +142,8 @@ pub(super) struct RestorableClaim {
     /// Claim requests up to this number were sent before the latest pause.
     outdated_claim: ReqNo,
     is_released: bool,
+    /// True if its latest claim request waits for a replica or the disk.
+    needs_confirmation: bool,
     pub(super) hold: Option<Hold>,
     /// Set if it is detached, as when another client has acquired it.
     pub(super) adopted: Option<Box<AdoptedHold>>,
@@ -170,6 +174,9 @@ pub(super) struct Hold {
     intact_at: Option<Progress>,
     /// A lost hold still keeps others out, until its work has stopped.
     pub(super) is_lost: bool,
+    /// False from a pushed grant until the renewal that confirms it. No task has the lock yet, and
+    /// the grant may come from an old primary, while the new one has a holder with a lower token.
+    is_confirmed: bool,
 }
 
 pub(super) struct Pending {
@@ -220,6 +227,7 @@ impl RestorableClaim {
             latest_claim: request.number,
             outdated_claim: ReqNo(0),
             is_released: false,
+            needs_confirmation: false,
             hold: None,
             adopted: None,
             cooldown: None,
@@ -239,6 +247,7 @@ impl RestorableClaim {
 
         if matches!(request.operation, Operation::Claim(_)) {
             self.latest_claim = request.number;
+            self.needs_confirmation = request.confirmation != Confirmation::None;
         }
         if is_own_release(request) {
             self.is_released = true;
@@ -296,6 +305,15 @@ impl RestorableClaim {
         number <= self.outdated_claim
     }
 
+    pub(super) fn on_pushed_grant(&mut self, token: Token, now: Instant) {
+        let was_confirmed = self.hold.is_some_and(|hold| hold.is_confirmed);
+        self.on_grant(token, now);
+
+        if let Some(hold) = &mut self.hold {
+            hold.is_confirmed = was_confirmed || !self.needs_confirmation;
+        }
+    }
+
     pub(super) fn on_grant(&mut self, token: Token, now: Instant) {
         self.cooldown = None;
         self.restored_in = None;
@@ -305,6 +323,7 @@ impl RestorableClaim {
             ends_at: now,
             intact_at: None,
             is_lost: false,
+            is_confirmed: true,
         });
         hold.token = hold.token.max(token);
         self.on_renewal(now, None);
@@ -315,6 +334,7 @@ impl RestorableClaim {
         if let Some(hold) = &mut self.hold {
             hold.ends_at = now + self.ttl + self.lock_delay;
             hold.intact_at = progress.or(hold.intact_at);
+            hold.is_confirmed = true;
         }
     }
 
@@ -393,7 +413,7 @@ impl RestorableClaim {
         } else {
             hold.ends_at.since(now)
         };
-        let kind = if hold.is_lost {
+        let kind = if hold.is_lost || !hold.is_confirmed {
             RestoreKind::Revoked
         } else if self.adopted.is_some() {
             RestoreKind::Detached
@@ -404,11 +424,18 @@ impl RestorableClaim {
         let adopted = self.adopted.as_ref();
         let in_record = adopted.map_or(in_record, |hold| hold.permits.is_some());
 
+        // A mutex's token only decides which of two holders keeps the key.
+        let token = if hold.is_confirmed || in_record {
+            hold.token.counter()
+        } else {
+            MIN_COUNTER
+        };
+
         (!left.is_zero()).then(|| Restore {
             resource,
             claim: id,
             kind,
-            token: hold.token.counter(),
+            token,
             intact_at: 0,
             left,
             lock_delay: self.lock_delay,

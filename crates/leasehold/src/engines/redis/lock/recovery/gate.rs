@@ -118,7 +118,7 @@ impl Recovery {
             return Event::AskAgain(grant.claim);
         }
 
-        claim.on_grant(grant.token, locks.runtime.now());
+        claim.on_pushed_grant(grant.token, locks.runtime.now());
         Event::Granted(grant)
     }
 
@@ -203,6 +203,11 @@ fn on_claim_reply(
     match &result {
         Ok(ClaimReply::Granted(_)) if pending.is_outdated || locks.is_paused(&claim.resource) => {
             claim.has_discarded_grant = true;
+        }
+        // Its confirmation has failed, so the driver only releases it. If it comes from an old
+        // primary, its restore would displace the holder on the new one.
+        Ok(ClaimReply::Granted(grant)) if grant.bound == LeaseSpan::FromSend(Duration::ZERO) => {
+            return Some(result);
         }
         Ok(ClaimReply::Granted(grant)) => {
             claim.on_grant(grant.token, locks.runtime.now());
