@@ -327,8 +327,10 @@ async fn every_script_runs_on_lua_5_4() {
     assert_eq!(rival.inspect("d").await.unwrap().holders.len(), 1);
     assert_eq!(rival.inspect("e").await.unwrap().holders.len(), 1);
 
+    // Redlock needs only a majority, which may leave out any one server.
     for script in leasehold_wire::scripts() {
-        assert!(services[0].has_executed(script.source), "{}", script.name);
+        let has_executed = |service: &RedisService| service.has_executed(script.source);
+        assert!(services.iter().any(has_executed), "{}", script.name);
     }
 }
 
