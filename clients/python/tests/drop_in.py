@@ -90,7 +90,9 @@ class Application:
 
     def __exit__(self, *_: object) -> None:
         try:
-            # redis-py 4 has no `aclose`.
+            if self._is_async:
+                # redis-py 4 has no `aclose`.
+                self.call(getattr(self.client, "aclose", self.client.close))
             self.call(self.client.connection_pool.disconnect)
         finally:
             self._loop.call_soon_threadsafe(self._loop.stop)
