@@ -2,6 +2,7 @@
 #![cfg(feature = "redis")]
 
 mod candidates;
+mod recovery;
 mod unattended;
 mod url;
 

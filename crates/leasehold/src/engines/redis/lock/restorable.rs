@@ -334,7 +334,7 @@ impl RestorableClaim {
         if let Some(hold) = &mut self.hold {
             hold.ends_at = now + self.ttl + self.lock_delay;
             hold.intact_at = progress.or(hold.intact_at);
-            hold.is_confirmed = true;
+            hold.is_confirmed |= !hold.is_lost;
         }
     }
 
@@ -367,6 +367,11 @@ impl RestorableClaim {
     pub(super) fn mark_lost(&mut self) -> bool {
         let hold = self.hold.as_mut();
         hold.is_some_and(|hold| !std::mem::replace(&mut hold.is_lost, true))
+    }
+
+    /// Gives up a pushed grant that awaits its confirmation. Returns true if there was one.
+    pub(super) fn give_up_unconfirmed(&mut self) -> bool {
+        self.hold.is_some_and(|hold| !hold.is_confirmed) && self.mark_lost()
     }
 
     /// True if a restore could keep its lock.
@@ -413,7 +418,7 @@ impl RestorableClaim {
         } else {
             hold.ends_at.since(now)
         };
-        let kind = if hold.is_lost || !hold.is_confirmed {
+        let kind = if hold.is_lost {
             RestoreKind::Revoked
         } else if self.adopted.is_some() {
             RestoreKind::Detached
@@ -424,8 +429,8 @@ impl RestorableClaim {
         let adopted = self.adopted.as_ref();
         let in_record = adopted.map_or(in_record, |hold| hold.permits.is_some());
 
-        // A mutex's token only decides which of two holders keeps the key.
-        let token = if hold.is_confirmed || in_record {
+        // With the lowest token, an unconfirmed grant takes the key from no holder.
+        let token = if hold.is_confirmed {
             hold.token.counter()
         } else {
             MIN_COUNTER

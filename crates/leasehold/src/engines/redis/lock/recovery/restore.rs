@@ -127,11 +127,17 @@ impl Pass<'_> {
         };
 
         // The request is sent under the mutex, so that each later release follows it.
+        let _deferred = DeferEvents::new();
         let mut claims = self.recovery.claims.locked();
         for &id in ids {
             let Some(claim) = claims.get_mut(id) else {
                 continue;
             };
+            // Otherwise its confirmation could start a task while the restore revokes the grant.
+            if claim.give_up_unconfirmed() {
+                self.recovery.events.send(Event::Lost(id));
+            }
+
             // If that release finds no lock, it needs this recovery to be open.
             if claim.is_releasing() {
                 self.is_complete = false;
