@@ -146,21 +146,41 @@ function snapshotChecks(fences: Fence[]): SnapshotChecks {
 
   // No plain read may precede the locks. A transaction that has written would keep that snapshot,
   // and no check notices a further commit of the holder whose token it shows.
-  return {
-    plain: [...each("lockOrCreate"), ...each("check")],
-    withSavepoint: [
-      `SET @leasehold_used = ${MYSQL_SAVEPOINT_COUNT}`,
-      "SAVEPOINT leasehold_snapshot",
-      `SET @leasehold_used = ${MYSQL_SAVEPOINT_COUNT} > @leasehold_used`,
-      ...each("lockIfUnused"),
-      ...each("findExisting"),
-      ...each("checkFound"),
-      "ROLLBACK TO SAVEPOINT leasehold_snapshot",
-      ...each("lockOrCreate"),
-      ...each("findCreated"),
-      ...each("checkOthers"),
-    ],
-  };
+  const plain = [...each("lockOrCreate"), ...each("check")];
+  const withSavepoint = [
+    `SET @leasehold_used = ${MYSQL_SAVEPOINT_COUNT}`,
+    "SAVEPOINT leasehold_snapshot",
+    `SET @leasehold_used = ${MYSQL_SAVEPOINT_COUNT} > @leasehold_used`,
+    ...each("lockIfUnused"),
+    ...each("findExisting"),
+    ...each("checkFound"),
+    "ROLLBACK TO SAVEPOINT leasehold_snapshot",
+    ...each("lockOrCreate"),
+    ...each("findCreated"),
+    ...each("checkOthers"),
+  ];
+  const onMariadb = [
+    "SAVEPOINT leasehold_snapshot",
+    ...each("lockOrCreate"),
+    ...each("findExisting"),
+    ...each("checkFound").map(discardResult),
+    "ROLLBACK TO SAVEPOINT leasehold_snapshot",
+    ...each("lockOrCreate"),
+    ...each("findCreated"),
+    ...each("checkOthers").map(discardResult),
+    "SET @leasehold_compound = TRUE",
+  ];
+
+  // Only MariaDB executes these comments. For other servers, the first statement just locks a row.
+  const compound = [...each("lockOrCreate"), ...each("checkUnlessCompound")].map((sql, index) =>
+    index === 0 ? `/*M! BEGIN NOT ATOMIC ${onMariadb.join("; ")}; */ ${sql} /*M! ; END */` : sql,
+  );
+  return { plain, withSavepoint, compound };
+}
+
+/** Not every library expects rows from inside a compound statement. */
+function discardResult(check: string): string {
+  return check.replace("\nFROM", " INTO @leasehold_result\nFROM");
 }
 
 /** The statements cannot branch on a result, so a variable says whether the row was found. */
@@ -190,6 +210,8 @@ function rowStatements({ name, token, claim }: Fence, index: number) {
     findCreated: `SELECT IF(claim = ${newClaim}, token, ${found}) INTO ${found} ${row} FOR UPDATE`,
     checkOthers: check(` AND ${found} IS NULL`),
     check: check(""),
+    // A proxy may have removed the compound statement, as a leading comment.
+    checkUnlessCompound: check(" /*M! AND @leasehold_compound IS NULL */"),
   };
 }
 

@@ -1,7 +1,7 @@
 // Timers that the fake timers of a user's tests cannot stop, whenever those are installed.
 //
 // Fake timers replace the globals, `process.nextTick` and the exports of `node:timers`, possibly
-// before this module is loaded. So the package depends on none of them.
+// before this module is loaded. So the package uses none of them.
 
 import { Socket } from "node:net";
 import { MessageChannel } from "node:worker_threads";
@@ -61,25 +61,6 @@ export function nextTurn(): Promise<void> {
       resolve();
     });
     port2.postMessage(null);
-  });
-}
-
-/** Starts each step in a tick of its own. They share one callback, so no other task runs among them. */
-export function inConsecutiveTicks<T>(steps: (() => Promise<T>)[]): Promise<T>[] {
-  let due = nextTurn();
-  // A fake tick may never come.
-  const overdue = due.then(nextTurn);
-
-  return steps.map((step) => {
-    const result = due.then(step);
-    due = due.then(() => Promise.race([nextTick(), overdue]));
-    return result;
-  });
-}
-
-function nextTick(): Promise<void> {
-  return new Promise((resolve) => {
-    process.nextTick(resolve);
   });
 }
 

@@ -9,7 +9,8 @@ A teller reads one JSON command per line: a `scenario`, the `names` of its locks
 - `concurrent`, in Node.js, runs two fences at once, and withdraws.
 - `silent`, `lazy` and `catching`, in Node.js, are `example` with a function that returns no result,
   executes nothing, or hides its errors. In `nesting`, it wraps each statement in a savepoint, and
-  in `building`, it returns its library's lazy query.
+  in `building`, it returns its library's lazy query. In `one at a time`, it rejects overlapping
+  calls.
 - `rolling back`, `without savepoints` and `rolling back without savepoints`, in Node.js and Go,
   withdraw before and after a fence whose function rolls back after an error, cannot prepare a
   savepoint, or both. In Node's `nesting and restarting`, it also begins a new transaction.

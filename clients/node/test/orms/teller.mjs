@@ -99,6 +99,8 @@ async function play({ scenario, names, ttl, order }) {
       );
     case "interleaved":
       return await underLock(withdrawDuringFence);
+    case "one at a time":
+      return await playWrapped(oneAtATime);
     case "without variables":
       return await playAroundFence(withoutVariables);
     case "unawaited":
@@ -112,6 +114,22 @@ async function play({ scenario, names, ttl, order }) {
 /** Returns a lock that fences through a wrapper around the layer's function. */
 function wrapping(lock, wrap) {
   return { fence: (database, execute) => lock.fence(database, wrap(execute)) };
+}
+
+/** Rejects a call that could overtake another, as it would behind a hook that awaits a query. */
+function oneAtATime(execute) {
+  let isBusy = false;
+
+  return async (sql) => {
+    if (isBusy) throw new Error(`the previous statement has not finished: ${sql}`);
+
+    isBusy = true;
+    try {
+      return await execute(sql);
+    } finally {
+      isBusy = false;
+    }
+  };
 }
 
 function nesting(execute) {

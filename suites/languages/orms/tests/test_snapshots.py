@@ -335,8 +335,9 @@ def is_node_or_go_on_mysql(layer: Layer, server: str) -> bool:
     return layer.language in ("node", "go") and server == "mariadb"
 
 
-PREPARING_LAYERS = ("drivers/mysql2-prepared", "libraries/prisma", "implicit")
-"""Oracle's MySQL cannot prepare a savepoint, so there these keep the check's snapshot."""
+def is_node_function_on_mysql(layer: Layer, server: str) -> bool:
+    """Only a connection of Node.js checks after writing. The other layers pass a function."""
+    return layer.language == "node" and server == "mariadb" and not layer.checks_after_writing
 
 
 @contextmanager
@@ -359,9 +360,9 @@ def snapshot_isolation(bank: Bank, value: str) -> Iterator[None]:
 def test_node_and_go_check_the_snapshot_and_leave_none(
     case: tuple[Layer, str], command: list[str], bank: Bank, url: str, isolation: str
 ) -> None:
-    layer, _ = case
-    is_mariadb = "MariaDB" in bank.query("SELECT VERSION()")[0][0]
-    keeps_snapshot = layer.name in PREPARING_LAYERS and not is_mariadb
+    # Oracle's MySQL has no compound statements, and cannot prepare the savepoint of Go's "implicit".
+    needs_mariadb = is_node_function_on_mysql(*case) or case[0].name == "implicit"
+    keeps_snapshot = needs_mariadb and "MariaDB" not in bank.query("SELECT VERSION()")[0][0]
     waiting = "SELECT 1 FROM information_schema.processlist WHERE time > 0 AND info LIKE '%_fence%'"
 
     with snapshot_isolation(bank, isolation), closing(Teller(command, url)) as teller:
@@ -403,6 +404,14 @@ def test_node_undoes_no_statement_that_is_sent_during_a_fence(
             bank.query("UPDATE account SET balance = 100")
             assert teller.play("interleaved") == "done", teller.detail
             assert bank.balance() == 50
+
+
+@cases(is_node_function_on_mysql)
+def test_a_function_gets_one_statement_at_a_time(command: list[str], bank: Bank, url: str) -> None:
+    with closing(Teller(command, url)) as teller:
+        assert teller.play("one at a time") == "done", teller.detail
+
+    assert bank.balance() == 90
 
 
 @pytest.mark.parametrize(
