@@ -207,7 +207,7 @@ fn modules_on_several_stores() -> Vec<Group> {
             .uses(&DEBIAN_STORES)
             .long_only()
             .in_part("contention"),
-        module("idle_clients").uses(&SQL).uses(&[Redis]),
+        module("idle_clients").uses(&SQL_WITH_POOLER).uses(&[Redis]),
         module("lock_sets").uses(&SQL).uses(&[Redis]),
         module("many_locks")
             .uses(&SQL_WITH_POOLER)
