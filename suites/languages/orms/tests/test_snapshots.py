@@ -360,7 +360,7 @@ def snapshot_isolation(bank: Bank, value: str) -> Iterator[None]:
 def test_node_and_go_check_the_snapshot_and_leave_none(
     case: tuple[Layer, str], command: list[str], bank: Bank, url: str, isolation: str
 ) -> None:
-    # Oracle's MySQL has no compound statements, and cannot prepare the savepoint of Go's "implicit".
+    # Oracle's MySQL has no compound statements, and cannot prepare a savepoint for Go.
     needs_mariadb = is_node_function_on_mysql(*case) or case[0].name == "implicit"
     keeps_snapshot = needs_mariadb and "MariaDB" not in bank.query("SELECT VERSION()")[0][0]
     waiting = "SELECT 1 FROM information_schema.processlist WHERE time > 0 AND info LIKE '%_fence%'"
