@@ -78,7 +78,7 @@ fn redis_modules() -> Vec<Group> {
             .exclusive()
             .since_redis_7(&["cluster"]),
         redis("durable")
-            .since_redis_7(&["cluster"])
+            .since_redis_7(&["cluster", "user_without_wait"])
             .version_specific(&[
                 "grant_waits_for_replication",
                 "unattainable_durability",
