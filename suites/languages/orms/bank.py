@@ -97,6 +97,7 @@ class Bank:
     def has_blocked_statement(self) -> bool:
         """Return whether a fence or a commit waits for another transaction."""
         if self.url.startswith("mysql"):
-            fences = "FROM information_schema.processlist WHERE info LIKE 'INSERT INTO leasehold_%'"
-            return bool(self.query(f"SELECT 1 {fences}"))
+            # A comment may precede the statement.
+            fences = "info LIKE '%INSERT INTO leasehold_%' AND id <> CONNECTION_ID()"
+            return bool(self.query(f"SELECT 1 FROM information_schema.processlist WHERE {fences}"))
         return bool(self.query("SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock'"))
