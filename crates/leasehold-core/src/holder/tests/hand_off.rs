@@ -282,6 +282,8 @@ fn hold_in_doubt_is_renewed_before_hand_off() {
 fn hand_off_renewal_backs_off_and_fails_at_deadline() {
     let mut sim = TimedHolder::with_tokens(HoldPolicy::with_ttl(TTL), 0);
     let deadline = sim.holder.deadline().unwrap();
+    // Less of the lease is left than a queue entry lasts.
+    sim.advance(TTL / 4);
     sim.handle(Input::HandOn);
     let mut tries = 0;
 
@@ -301,6 +303,55 @@ fn hand_off_renewal_backs_off_and_fails_at_deadline() {
         .filter(|event| !matches!(event, Event::RenewalFailed(_)))
         .collect();
     assert_eq!(events, [Event::Failed(Failed::GrantTooLate)]);
+}
+
+/// Starts a hand-off that needs a renewal, with a lease that far outlasts a queue entry.
+fn hand_off_with_long_lease(renew: Renewal) -> (TimedHolder, Duration) {
+    let policy = HoldPolicy {
+        renew,
+        ..HoldPolicy::with_ttl(Duration::from_secs(30))
+    };
+    let mut sim = TimedHolder::holding(policy);
+    sim.handle(Input::HandOn);
+    (sim, policy.entry_ttl())
+}
+
+#[test]
+fn unanswered_hand_off_releases_after_entry_ttl() {
+    for renew in [Renewal::Auto, Renewal::Off] {
+        let (mut sim, entry_ttl) = hand_off_with_long_lease(renew);
+        let started_at = sim.now;
+
+        while sim.holder.is_shareable() {
+            sim.maybe_request();
+            sim.advance_to_wake();
+        }
+
+        let blocked_for = sim.now.since(started_at);
+        assert!(
+            (entry_ttl..entry_ttl * 3 / 2).contains(&blocked_for),
+            "{blocked_for:?}"
+        );
+        let failure = Event::Failed(Failed::GrantTooLate);
+        assert_eq!(sim.events().last(), Some(&failure));
+        assert_matches!(sim.request().verb, Verb::Release { .. });
+    }
+}
+
+#[test]
+fn hand_off_survives_a_brief_outage() {
+    let (mut sim, entry_ttl) = hand_off_with_long_lease(Renewal::Auto);
+    let outage_end = sim.now + entry_ttl;
+
+    while sim.now < outage_end {
+        let renew = sim.request();
+        sim.handle(Input::Reply(renew.no, Reply::Renew(Err(Fault::Down))));
+        sim.advance_to_wake();
+    }
+    let renew = sim.request();
+    sim.reply_renewed(renew.no, Some((20, 16)), true);
+
+    assert_eq!(sim.events().last(), Some(&Event::Granted(token(20))));
 }
 
 #[test]
