@@ -9,7 +9,7 @@ replace (
 )
 
 require (
-	github.com/OWNER/leasehold/clients/go v0.12.0
+	github.com/OWNER/leasehold/clients/go v0.13.0
 	github.com/OWNER/leasehold/clients/go/otelleasehold v0.0.0
 	github.com/go-co-op/gocron/v2 v2.23.2
 	github.com/go-redsync/redsync/v4 v4.18.1

@@ -6,7 +6,7 @@ go 1.27
 replace github.com/OWNER/leasehold/clients/go => ../
 
 require (
-	github.com/OWNER/leasehold/clients/go v0.12.0
+	github.com/OWNER/leasehold/clients/go v0.13.0
 	go.opentelemetry.io/otel v1.48.0
 	go.opentelemetry.io/otel/metric v1.48.0
 	go.opentelemetry.io/otel/trace v1.48.0

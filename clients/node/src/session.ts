@@ -14,7 +14,7 @@ import { Timer } from "./timers.js";
 const FREE_TIMEOUT = 5000;
 
 /** Only copies of one version share links, since they call each other's internals. */
-const LINKS = Symbol.for("leasehold-lock@0.12.0");
+const LINKS = Symbol.for("leasehold-lock@0.13.0");
 
 /**
  * Clients with equal settings share a link, so that `connect()` in a loop starts one agent.

@@ -5,7 +5,7 @@
   <parent>
     <groupId>dev.leasehold</groupId>
     <artifactId>leasehold-binaries</artifactId>
-    <version>0.12.0</version>
+    <version>0.13.0</version>
   </parent>
 
   <artifactId>leasehold-binary-linux-x86_64</artifactId>
