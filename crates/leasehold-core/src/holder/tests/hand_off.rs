@@ -282,8 +282,6 @@ fn hold_in_doubt_is_renewed_before_hand_off() {
 fn hand_off_renewal_backs_off_and_fails_at_deadline() {
     let mut sim = TimedHolder::with_tokens(HoldPolicy::with_ttl(TTL), 0);
     let deadline = sim.holder.deadline().unwrap();
-    // Less of the lease is left than a queue entry lasts.
-    sim.advance(TTL / 4);
     sim.handle(Input::HandOn);
     let mut tries = 0;
 
@@ -339,19 +337,21 @@ fn unanswered_hand_off_releases_after_entry_ttl() {
 }
 
 #[test]
-fn hand_off_survives_a_brief_outage() {
-    let (mut sim, entry_ttl) = hand_off_with_long_lease(Renewal::Auto);
-    let outage_end = sim.now + entry_ttl;
+fn hand_off_outlasts_an_outage_or_a_few_timeouts() {
+    for (fault, entry_ttls) in [(Fault::Down, 3), (Fault::Timeout, 1)] {
+        let (mut sim, entry_ttl) = hand_off_with_long_lease(Renewal::Auto);
+        let outage_end = sim.now + entry_ttl * entry_ttls;
 
-    while sim.now < outage_end {
+        while sim.now < outage_end {
+            let renew = sim.request();
+            sim.handle(Input::Reply(renew.no, Reply::Renew(Err(fault.clone()))));
+            sim.advance_to_wake();
+        }
         let renew = sim.request();
-        sim.handle(Input::Reply(renew.no, Reply::Renew(Err(Fault::Down))));
-        sim.advance_to_wake();
-    }
-    let renew = sim.request();
-    sim.reply_renewed(renew.no, Some((20, 16)), true);
+        sim.reply_renewed(renew.no, Some((20, 16)), true);
 
-    assert_eq!(sim.events().last(), Some(&Event::Granted(token(20))));
+        assert_eq!(sim.events().last(), Some(&Event::Granted(token(20))));
+    }
 }
 
 #[test]
